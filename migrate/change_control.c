@@ -76,17 +76,11 @@ static void change_control_mark(void *opaque, struct control_request *request, j
 static void change_request_encode_blocks(const struct change_request *c, uint32_t since,
                                          struct byte_writer *w)
 {
-    struct block_changes changes;
-    w->failed = block_changes_init(&changes, change_map_size(c->map)) != 0;
-    if (w->failed)
-        return;
-    change_map_collect_blocks(c->map, since, true, &changes);
-    for (uint64_t word = 0; (word = block_changes_next(&changes, word)) < changes.word_count;
-         word++) {
-        byte_writer_u64(w, word);
-        byte_writer_u64(w, changes.words[word]);
+    struct block_changes *changes = change_map_collect_blocks(c->map, since, true);
+    for (uint64_t i = 0; (i = block_changes_next(changes, i)) < changes->word_count; i++) {
+        byte_writer_u64(w, i);
+        byte_writer_u64(w, changes->words[i]);
     }
-    block_changes_free(&changes);
 }
 
 static int change_request_write(struct change_request *c, struct control_request *request,

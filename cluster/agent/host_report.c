@@ -7,11 +7,11 @@
 
 #include "base/clock.h"
 #include "base/files/free_space.h"
+#include "base/json_fields.h"
 #include "base/text/hex.h"
 #include "cluster/agent/closed_ports.h"
 #include "cluster/agent/host_networks.h"
 #include "cluster/agent/other_cluster.h"
-#include "cluster/agent/replica_driver.h"
 
 static bool same_about(const struct host_record *a, const struct host_record *b)
 {
@@ -112,7 +112,8 @@ void host_report_prepare(struct agent_driver *driver)
     json_auto_t *whole = host_networks_add(with_pools);
     network_driver_add_facts(&driver->networks, whole);
     closed_ports_add_facts(driver, whole);
-    replica_driver_add_facts(driver, whole);
+    if (driver->replica_port)
+        json_field_set_number(whole, "replica_port", driver->replica_port);
     char *facts = json_dumps(whole, JSON_COMPACT | JSON_SORT_KEYS);
     if (facts) {
         free(driver->options->about.facts);

@@ -120,13 +120,8 @@ static int replica_driver_assign(struct agent_driver *driver, const struct machi
     return replica_job_assign(driver->local.dir.path, name, sends ? "replicate" : NULL, job, err);
 }
 
-static uint64_t replica_driver_read_port(const struct agent_driver *driver)
-{
-    json_auto_t *report = replica_job_read_report(driver->local.dir.path, REPLICA_LISTENER, "");
-    return json_field_number(report, "port");
-}
-
-static void replica_driver_listen(struct agent_driver *driver, json_t *wanted)
+// Returns the listener's port, or 0 if it has none yet.
+static uint64_t replica_driver_listen(struct agent_driver *driver, json_t *wanted)
 {
     struct error err = {0};
     json_auto_t *key = json_pack("{s:s}", "listen", driver->local.listen);
@@ -136,8 +131,12 @@ static void replica_driver_listen(struct agent_driver *driver, json_t *wanted)
     json_set_change(wanted, REPLICA_LISTENER, true);
     if (replica_job_assign(driver->local.dir.path, REPLICA_LISTENER, "receive-replicas", job, &err))
         log_warning("cannot receive replicas: %s", err.message);
-    if (!driver->replica_port)
-        driver->due_at = MIN(driver->due_at, clock_boottime_ns() + BEHIND_POLL_NS / 4);
+    json_auto_t *report = replica_job_read_report(driver->local.dir.path, REPLICA_LISTENER, "");
+    const uint64_t port = json_field_number(report, "port");
+    const uint64_t wait_ns = report ? BEHIND_POLL_NS : BEHIND_POLL_NS / 4; // none: it's starting
+    if (!port)
+        driver->due_at = MIN(driver->due_at, clock_boottime_ns() + wait_ns);
+    return port;
 }
 
 static void replica_driver_follow(struct agent_driver *driver, const struct agent_self *self,
@@ -175,11 +174,9 @@ void replica_driver_poll(struct agent_driver *driver, const struct agent_self *s
         // senders.
         keeps_replica |= entry && strcmp(entry->owner.replica.host, driver->host) == 0;
     }
-    if (keeps_replica)
-        replica_driver_listen(driver, wanted);
+    const uint64_t port = keeps_replica ? replica_driver_listen(driver, wanted) : 0;
     if (wanted && !has_unread)
         replica_jobs_cancel_others(driver->local.dir.path, wanted);
-    const uint64_t port = keeps_replica ? replica_driver_read_port(driver) : 0;
     if (port != driver->replica_port)
         driver->facts_at = 0;
     driver->replica_port = port;
@@ -209,10 +206,4 @@ void replica_driver_report(struct agent_driver *driver, struct agent_slot *slot)
     const uint64_t lapses_at = agent_replica_lapses_at(&entry->machine, progress->confirmed_ns);
     const bool is_current = entry->owner.replica.state == REPLICA_CURRENT && lapses_at > now;
     driver->due_at = MIN(driver->due_at, is_current ? lapses_at : now + BEHIND_POLL_NS);
-}
-
-void replica_driver_add_facts(const struct agent_driver *driver, json_t *facts)
-{
-    if (driver->replica_port)
-        json_field_set_number(facts, "replica_port", driver->replica_port);
 }

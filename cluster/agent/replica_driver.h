@@ -9,5 +9,3 @@
 void replica_driver_poll(struct agent_driver *driver, const struct agent_self *self);
 // Adds the sender's progress to the slot's report, and schedules the next poll.
 void replica_driver_report(struct agent_driver *driver, struct agent_slot *slot);
-// Adds the port on which this host receives replicas, if it does.
-void replica_driver_add_facts(const struct agent_driver *driver, json_t *facts);

@@ -251,14 +251,6 @@ struct verdict replica_verdict(const struct record_view *view, const struct mach
 
 // ---- jobs ----
 
-static bool replica_is_writable(const struct machine_config *config, const char *path)
-{
-    for (unsigned i = 0; i < config->disk_count; i++)
-        if (!config->disks[i].read_only && strcmp(config->disks[i].path, path) == 0)
-            return true;
-    return false;
-}
-
 // Adds the local read-only files of the configuration `text` to the job: their paths to `files`,
 // and their names to `contents`. Skips those that are among the `replicated` disks.
 static int replica_list_files(const struct machine_entry *entry, const char *text,
@@ -276,8 +268,9 @@ static int replica_list_files(const struct machine_entry *entry, const char *tex
         paths[i + 2] = spec.config.disks[i].read_only ? spec.config.disks[i].path : NULL;
     }
     for (unsigned i = 0; i < spec.config.disk_count + 2; i++) {
+        const struct disk_config *disk = machine_config_find_path(replicated, paths[i]);
         if (!paths[i] || !whereabouts_is_local(facts, paths[i]) || json_list_has(files, paths[i]) ||
-            replica_is_writable(replicated, paths[i]))
+            (disk && !disk->read_only))
             continue;
         json_array_append_new(files, json_string(paths[i]));
         json_array_append_new(contents, json_string(names[i]));

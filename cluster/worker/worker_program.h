@@ -13,6 +13,9 @@
 //   backup    cluster_backups_run_job()
 //   read-backups  cluster_backups_read(). Prints {"result": ...}
 //   disks     cluster_inventory_ask(). Prints {"result": ...}
+//   replicate replica_sender_run()
+//   receive-replicas  replica_receiver_listen()
+//   replica   replica_files_describe(). Prints {"result": ...}
 //   trial     cluster_trial_run(); with "restore", for any snapshot. Prints {"result": ...}
 //   space     facts of a host: prints the free space of its "pools" (host/pools/volumes.h)
 //   storage   cluster_storage_examine()

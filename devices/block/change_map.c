@@ -233,8 +233,8 @@ static void change_follower_move(struct block_changes *from, struct block_change
     }
 }
 
-void change_map_collect_blocks(const struct change_map *map, uint32_t since, bool has_advanced,
-                               struct block_changes *changes)
+struct block_changes *change_map_collect_blocks(const struct change_map *map, uint32_t since,
+                                                bool has_advanced)
 {
     struct change_follower *follower = map->follower;
     struct block_changes *taken = &follower->taken;
@@ -246,9 +246,7 @@ void change_map_collect_blocks(const struct change_map *map, uint32_t since, boo
     }
     change_follower_move(&follower->fresh, taken);
     follower->last = has_advanced ? LOAD(map->generation) : 0;
-    for (uint64_t word = 0; changes && (word = block_changes_next(taken, word)) < taken->word_count;
-         word++)
-        block_changes_mark_word(changes, word, taken->words[word]);
+    return taken;
 }
 
 // ---- the encoded form ----

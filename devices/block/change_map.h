@@ -48,9 +48,9 @@ void change_map_collect(const struct change_map *map, uint32_t since,
 int change_map_follow(struct change_map *map);
 // Like change_map_collect(), for a map that is followed. The result is exact if `since` is the same
 // as in the previous call, or is the generation that began just before that call, which
-// `has_advanced` indicates. `changes` may be NULL.
-void change_map_collect_blocks(const struct change_map *map, uint32_t since, bool has_advanced,
-                               struct block_changes *changes);
+// `has_advanced` indicates. The map owns the result, and overwrites it in the next call.
+struct block_changes *change_map_collect_blocks(const struct change_map *map, uint32_t since,
+                                                bool has_advanced);
 
 // Appends the map's points and those changes (docs/reference/disk-map.md).
 void change_map_encode(const struct change_map *map, uint32_t since, struct byte_writer *w);

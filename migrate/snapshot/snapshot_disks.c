@@ -60,10 +60,13 @@ static int snapshot_disks_track(struct snapshot_disks *d, struct snapshot_file_c
     }
     // In this order, so that no write falls between the two.
     machine_disk_track(d->machine, (unsigned)file->disk, file->changes, 0);
-    if (since && d->is_replica)
-        change_map_collect_blocks(map, since, false, file->changes);
-    else if (since)
+    if (since && d->is_replica) {
+        struct block_changes *blocks = change_map_collect_blocks(map, since, false);
+        for (uint64_t i = 0; (i = block_changes_next(blocks, i)) < blocks->word_count; i++)
+            block_changes_mark_word(file->changes, i, blocks->words[i]);
+    } else if (since) {
         change_map_collect(map, since, file->changes);
+    }
     return 0;
 }
 
@@ -147,7 +150,7 @@ int snapshot_disks_set_points(struct snapshot_disks *d, struct error *err)
         change_map_point(map, machine_changes_advance(d->machine, disk, !d->buffer_limit),
                          file->point);
         if (since && d->is_replica)
-            change_map_collect_blocks(map, since, true, NULL);
+            change_map_collect_blocks(map, since, true);
     }
     return 0;
 }

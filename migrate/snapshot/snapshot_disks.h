@@ -38,9 +38,8 @@ struct snapshot_file_copy {
 
 struct snapshot_disks {
     uint64_t buffer_limit; // for a backup: the bytes that all layers may take. Else 0
-    bool
-        is_replica; // with `buffer_limit`: the changes are for a replica, which takes single blocks
-    bool is_dump;   // only memory and vCPUs are saved, so no disk is copied, drained or flushed
+    bool is_replica;       // with `buffer_limit`: track individual blocks, for a replica
+    bool is_dump; // only memory and vCPUs are saved, so no disk is copied, drained or flushed
     uint64_t buffered;
     struct machine *machine;
     struct snapshot_file_copy files[SNAPSHOT_FILES_LIMIT];

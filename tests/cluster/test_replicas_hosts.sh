@@ -5,6 +5,7 @@ security=
 . tests/lib/hosts.sh
 . tests/lib/replicas.sh
 lease_seconds=8 lease_times="--lease 8s --deadline 7s --stop 500ms --renew 400ms" # long enough for a busy computer
+mkdir "$work/spare" && echo "--host-pool spare=$work/spare,local" >>"$work/facts1"
 require "two hosts and a witness form a cluster" replica_hosts_start
 has_lost_disks() { ls "$work/ssd$1"/*.lost-*[0-9]; }
 shuts_down() { on "$1" cluster shutdown && power_off "$1"; }
@@ -30,8 +31,17 @@ is_exact() { quiet on 3 stop db && await replica_is db exact "$1"; }
 swaps() { is_exact "$2" && quiet on 3 start db --from-replica --yes && await replica_is db current "$1" && not has_lost_disks "${1#h}"; }
 check "a manual failover that loses nothing keeps no second copy either" eval 'swaps h1 h2 && swaps h2 h1'
 
+# This is what happens if the replica's pool is restored from a backup.
+outdate_replica() { for state in "$work"/ssd2/.replicas/*/state; do jq '.epoch -= 1' "$state" >"$work/state" && cp "$work/state" "$state"; done; }
+is_exact h2 && await test ! -s "$work"/ssd2/.replicas/*/log && outdate_replica
+on 3 start db --from-replica --yes --timeout 1s >/dev/null 2>&1
+invariant "an older replica doesn't pass for an exact one" await status_warns "'db'.*older than the cluster expected" 3
+check "and the holder repairs it" eval 'is_exact h2 && quiet on 3 start db --from-replica --yes && quiet on 3 migrate db h1'
+await replica_is db current h2
+
 require "the host shuts down again" shuts_down 1
 disk=$work/ssd1/$(machine_field db 'description.disks[0].path[4:]' 3)
+rm -r "$work/spare"
 printf repaired | dd of="$disk" conv=notrunc status=none
 host_boot 1
 require "and returns" await replica_is db current h1
@@ -52,6 +62,10 @@ check "the empty mount point is rejected for the new replica" await status_warns
 invariant "so nothing is written there" test -z "$(ls -A "$work/ssd2")"
 check "until an operator adopts it" eval 'quiet on 3 cluster adopt-storage h2 ssd && await replica_is db current h2'
 
+create_writer mail "" --replica h2 && quiet on 3 stop mail && await replica_is mail exact h2
+await status_warns "host 'h1'.*failing or full pools: spare" 3
+check "a lost pool doesn't block the deletion of a machine that doesn't use it" quiet on 3 vm rm mail --keep-disks --yes --wait
+
 # ---- UEFI variables ----
 if [ -e /usr/share/OVMF/OVMF_CODE_4M.fd ]; then # the machine stays stopped, so the firmware doesn't run
     create_writer uefi "" --replica h2 && quiet on 3 stop uefi
@@ -67,14 +81,20 @@ fi
 
 # ---- a third host ----
 mkdir "$work/ssd4"
-facts 4 --host-pool "ssd=$work/ssd4,local"
+facts 4 --host-pool "ssd=$work/ssd4,local" --migration-ports 7200-7200
 members=4
 network_add 4
+ip netns exec "$net-4" socat TCP-LISTEN:7200,fork /dev/null &
+squatter=$!
+at_exit "kill $squatter 2>/dev/null"
 host_boot 4 --join "$(on 1 cluster token --quiet)@$(member_address 1)"
 require "a third host joins" await hosts_alive 4 # including the witness
 check "a drain only swaps the roles" eval 'quiet on 3 cluster drain h1 --wait && runs_on db h2 && await replica_is db current h1'
 power_off 1
 check "the replica moves when its host is removed" await quiet on 3 cluster remove h1
-check "and becomes current there" await replica_is db current h4
+check "the status reports that its only port is in use" await status_warns "'db'.*'h4' isn't listening" 3
+check "while one worker waits for that port" await eval 'ip netns pids "$net-4" | xargs ps -o etimes=,comm= | grep -E "^ *([2-9]|[0-9]{2,}) ferry-replica"'
+kill "$squatter"
+check "the replica then becomes current there" await replica_is db current h4
 invariant "no machine ran twice" check_traces
 finish

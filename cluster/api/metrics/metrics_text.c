@@ -182,7 +182,6 @@ static void put_machines(FILE *out, const struct record_view *view)
     }
 }
 
-// Only the host that holds a machine's disks knows the lag.
 static void put_replica_states(FILE *out, const struct record_view *view)
 {
     head(out, "ferry_replica_current", "gauge",
@@ -199,6 +198,7 @@ static void put_replica_states(FILE *out, const struct record_view *view)
     }
 }
 
+// Only the host that holds a machine's disks knows the lag.
 static void put_replica_lags(FILE *out, const struct record_view *view, const char *runtime_dir)
 {
     head(out, "ferry_replica_lag_seconds", "gauge",

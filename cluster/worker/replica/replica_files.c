@@ -233,8 +233,8 @@ int replica_files_apply(struct replica_files *replica, struct error *err)
         r = replica_files_save_state(replica, NULL);
     if (!r && (ftruncate(replica->log, 0) != 0 || fdatasync(replica->log) != 0))
         r = -errno;
-    json_array_foreach (json_object_get(before, "images"), i,
-                        image) { // of disks that were detached
+    // Delete the images of disks that were detached.
+    json_array_foreach (json_object_get(before, "images"), i, image) {
         const char *path = json_field_text(image, "path");
         if (!r && applies && !json_list_find(json_object_get(state, "images"), "path", path))
             replica_files_delete_image(path, &replica->config.uuid, NULL);
@@ -282,13 +282,6 @@ int replica_files_open(struct replica_files *replica, const json_t *job, struct 
 }
 
 // ---- updates ----
-
-// A file outside the machine's own directory might be another machine's.
-static bool replica_files_is_named_by_user(const char *variables)
-{
-    return variables &&
-           pool_storage_length(variables) + 1 == (size_t)(basename(variables) - variables);
-}
 
 // The sender is only trusted with its own machine's files.
 static bool replica_files_is_valid_request(const struct replica_files *replica,
@@ -350,7 +343,7 @@ static int replica_files_adopt_old_copies(struct replica_files *replica)
     return replica_files_save_state(replica, json_incref(state));
 }
 
-static int replica_files_open_update(struct replica_files *replica, json_t *missing,
+static int replica_files_open_update(struct replica_files *replica, uint64_t *missing,
                                      struct error *err)
 {
     const json_t *one, *wanted = json_object_get(replica->begun, "files");
@@ -363,7 +356,7 @@ static int replica_files_open_update(struct replica_files *replica, json_t *miss
         replica->files[index] =
             (struct replica_file){.fd = fd, .size = json_field_number(one, "size")};
         if (lseek(fd, 0, SEEK_END) == 0)
-            json_array_append_new(missing, json_integer((json_int_t)index));
+            *missing |= UINT64_C(1) << index;
     }
     json_array_foreach (json_object_get(replica->job, "files"), i, one) {
         const int fd = replica_image_open_read_only(replica, json_string_value(one),
@@ -376,7 +369,7 @@ static int replica_files_open_update(struct replica_files *replica, json_t *miss
             (struct replica_file){.fd = fd,
                                   .size = json_field_number(json_array_get(wanted, i), "size"),
                                   .is_direct = true};
-        json_array_append_new(missing, json_integer((json_int_t)(REPLICA_FIRST_FILE + i)));
+        *missing |= UINT64_C(1) << (REPLICA_FIRST_FILE + i);
     }
     replica->files[REPLICA_VARIABLES] =
         (struct replica_file){.fd = replica_files_open_own(replica, "variables"),
@@ -387,14 +380,15 @@ static int replica_files_open_update(struct replica_files *replica, json_t *miss
 int replica_files_begin(struct replica_files *replica, json_t *request, json_t **reply,
                         struct error *err)
 {
-    json_auto_t *missing = json_array();
+    uint64_t missing = 0;
     if (!replica_files_is_valid_request(replica, request))
         return error_set(err, EPROTO, "the sender's request is invalid");
     if (replica_files_apply(replica, err) || // drops an unfinished update
         replica_files_demote(replica, err))
         return -err->code;
     const char *variables = replica->config.firmware_vars; // a failover has to replace this file
-    if (replica_files_is_named_by_user(variables) && access(variables, F_OK) == 0 &&
+    if (variables && !pool_was_made_for(variables, &replica->config.uuid) &&
+        access(variables, F_OK) == 0 &&
         variables_owner_admit(variables, &replica->config.uuid, err))
         return -err->code;
     // Without a state, the images are overwritten in place, so no old one may reappear.
@@ -406,14 +400,14 @@ int replica_files_begin(struct replica_files *replica, json_t *request, json_t *
     int r = replica_files_drop_stale_state(replica);
     if (!r && !replica->state)
         r = replica_files_adopt_old_copies(replica);
-    if (!r && replica_files_open_update(replica, missing, err))
+    if (!r && replica_files_open_update(replica, &missing, err))
         return -err->code;
     r = r ?: replica_files_drop_stale_state(replica);
     const json_t *images = json_object_get(replica->state, "images");
     for (unsigned i = 0; i < replica->config.disk_count; i++)
         replica->files[i].is_direct =
             !json_list_find(images, "path", replica->config.disks[i].path);
-    *reply = json_pack("{s:O*, s:O}", "state", replica->state, "missing", missing);
+    *reply = json_pack("{s:O*, s:I}", "state", replica->state, "missing", (json_int_t)missing);
     return replica_files_fail(r, err);
 }
 
@@ -600,7 +594,7 @@ static int replica_files_install_variables(const struct replica_files *replica, 
     auto_close int from = replica_files_open_own(replica, "variables");
     if (!path || lseek(from, 0, SEEK_END) == 0)
         return 0;
-    if (replica_files_is_named_by_user(path)) {
+    if (!pool_was_made_for(path, &replica->config.uuid)) { // it might be another machine's
         if (variables_owner_admit(path, &replica->config.uuid, err))
             return -err->code;
         auto_close int owner = variables_owner_open(path);

@@ -269,12 +269,10 @@ int replica_image_promote(const struct replica_files *replica, const json_t *ima
     if (fd < 0)
         return error_set_errno(err, -fd, "cannot open '%s'", path);
     // If the configuration names a base, a map has to record that the image doesn't need it.
-    for (unsigned i = 0; i < replica->config.disk_count; i++) {
-        const struct disk_config *disk = &replica->config.disks[i];
-        if (disk->base && strcmp(disk->path, path) == 0 &&
-            block_overlay_create_map(path, fd, (uint64_t)lseek(fd, 0, SEEK_END), NULL, NULL, err))
-            return -err->code;
-    }
+    const struct disk_config *disk = machine_config_find_path(&replica->config, path);
+    if (disk && disk->base &&
+        block_overlay_create_map(path, fd, (uint64_t)lseek(fd, 0, SEEK_END), NULL, NULL, err))
+        return -err->code;
     return managed_disk_mark(path, &replica->config.uuid, DISK_COPY_UNDECIDED,
                              json_field_number(replica->job, "epoch"), err);
 }

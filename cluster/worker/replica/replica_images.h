@@ -1,4 +1,4 @@
-// Prepares the files that a replica writes to. Only replica_files.c uses this.
+// Prepares the files that a replica writes to.
 #pragma once
 
 #include "cluster/worker/replica/replica_files.h"

@@ -74,8 +74,7 @@ void replica_link_close(struct replica_link *link)
     link->stream = (struct tls_stream){.fd = -1};
     tls_credentials_free(link->credentials);
     link->credentials = NULL;
-    byte_writer_free(&link->output);
-    byte_writer_init(&link->output);
+    byte_writer_reset(&link->output);
 }
 
 // ---- frames ----

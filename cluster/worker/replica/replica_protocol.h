@@ -23,7 +23,7 @@ enum {
     // The current and the next configuration can each have disks, a kernel and an initrd.
     REPLICA_FILES_LIMIT = REPLICA_FIRST_FILE + 2 * (MACHINE_DISKS_LIMIT + 2),
 };
-_Static_assert(REPLICA_FILES_LIMIT <= 64, "sets of files are 64-bit masks");
+_Static_assert(REPLICA_FILES_LIMIT < 64, "sets of files are bit masks in JSON integers");
 
 enum replica_frame_type {
     // JSON requests, which are answered with REPLICA_REPLY.

@@ -11,6 +11,7 @@
 #include "base/clock.h"
 #include "base/files/file_range.h"
 #include "base/json_fields.h"
+#include "base/retry.h"
 #include "base/wait_ready.h"
 #include "cluster/worker/replica/replica_files.h"
 #include "cluster/worker/replica/replica_job.h"
@@ -21,6 +22,7 @@ enum {
     RECEIVERS_LIMIT = 1024,
     HELLO_SECONDS = 10,
     JOB_CHECK_SECONDS = 10,
+    BIND_PAUSE_MS = 1000,
     BLOCKS_IN_FRAME = REPLICA_PAYLOAD_LIMIT / DIRTY_BLOCK_SIZE,
 };
 
@@ -166,6 +168,22 @@ static unsigned replica_receiver_accept(int listener, const json_t *job)
     _exit(0);
 }
 
+// Waits for a free port, because if this process exited, the agent would keep starting new ones.
+// Returns the socket, or -errno with a message once the job is canceled.
+static int replica_receiver_bind(const struct replica_job *job, struct channel_address *address,
+                                 struct error *err)
+{
+    struct retry retry = retry_begin(RETRY_FOREVER, BIND_PAUSE_MS);
+    for (;; retry_pause(&retry)) {
+        const int fd =
+            channel_address_parse(json_field_text(job->request, "listen"), true, address, err)
+                ?: channel_listen(address, err);
+        if (fd >= 0 || !replica_job_is_current(job))
+            return fd;
+        replica_job_report(job, json_object());
+    }
+}
+
 int replica_receiver_listen(json_t *request, struct error *err)
 {
     struct replica_job job;
@@ -175,9 +193,7 @@ int replica_receiver_listen(json_t *request, struct error *err)
     if (replica_job_open(&job, json_field_text(request, "runtime_dir"), REPLICA_LISTENER, "") ||
         !replica_job_claim(&job, false))
         return 0;
-    auto_close int listener =
-        channel_address_parse(json_field_text(job.request, "listen"), true, &address, err)
-            ?: channel_listen(&address, err);
+    auto_close int listener = replica_receiver_bind(&job, &address, err);
     if (listener < 0)
         return listener;
     fcntl(listener, F_SETFL, O_NONBLOCK);

@@ -62,11 +62,6 @@ static void replica_sender_report(struct replica_sender *s)
     s->reported_ns = clock_boottime_ns();
 }
 
-static bool replica_sender_copies(const struct replica_sender *s, unsigned disk)
-{
-    return json_field_number(s->job.request, "copied") >> disk & 1;
-}
-
 // ---- the connection ----
 
 // The receiver may have to write a whole disk before it replies, so a long silence is only
@@ -269,7 +264,7 @@ static json_t *replica_sender_describe(const struct replica_sender *s, struct er
     size_t i;
     for (unsigned disk = 0; disk < s->op.config.disk_count; disk++) {
         const struct disk_identity *identity = &s->op.config.disks[disk].identity;
-        if (replica_sender_copies(s, disk))
+        if (!s->op.config.disks[disk].no_backup)
             json_array_append_new(images,
                                   json_pack("{s:i, s:I, s:s, s:I}", "index", (int)disk, "size",
                                             (json_int_t)s->source.disks[disk].size, "uuid",
@@ -292,8 +287,6 @@ static json_t *replica_sender_describe(const struct replica_sender *s, struct er
 static int replica_sender_begin(struct replica_sender *s, struct error *err)
 {
     json_auto_t *reply = NULL, *request = replica_sender_describe(s, err);
-    const json_t *file;
-    size_t i;
     if (!request || replica_sender_connect(s, err))
         return -err->code;
     replica_link_queue_json(&s->link, REPLICA_BEGIN, json_incref(request));
@@ -307,8 +300,7 @@ static int replica_sender_begin(struct replica_sender *s, struct error *err)
         s->time_ms = time_ms;
     json_decref(s->state);
     s->state = json_incref(state);
-    json_array_foreach (json_object_get(reply, "missing"), i, file)
-        s->missing |= UINT64_C(1) << json_integer_value(file) % REPLICA_FILES_LIMIT;
+    s->missing = json_field_number(reply, "missing");
     return 0;
 }
 
@@ -317,7 +309,7 @@ static int replica_sender_plan(struct replica_sender *s, struct error *err)
     int r = 0;
     for (unsigned i = 0; i < s->op.config.disk_count && !r; i++) {
         char uuid[UUID_TEXT_SIZE];
-        if (!replica_sender_copies(s, i))
+        if (s->op.config.disks[i].no_backup)
             continue;
         const json_t *image =
             json_list_find(json_object_get(s->state, "images"), "uuid",
@@ -394,7 +386,7 @@ static int replica_sender_copy(struct replica_sender *s, struct error *err)
         return r;
     json_t *points = json_array();
     for (unsigned i = 0; i < s->op.config.disk_count; i++)
-        if (replica_sender_copies(s, i))
+        if (!s->op.config.disks[i].no_backup)
             json_array_append_new(points, json_string(s->source.disks[i].point));
     replica_link_queue_json(&s->link, REPLICA_COMMIT,
                             json_pack("{s:I, s:o, s:I}", "time_ms", (json_int_t)s->moment.time_ms,
@@ -436,7 +428,7 @@ static int replica_sender_open(struct replica_sender *s, struct error *err)
     else if (!r) // connect first, because the source locks a stopped machine's disks
         r = snapshot_op_prepare_disks(&s->op, err) ?: replica_sender_connect(s, err);
     for (unsigned i = 0; i < config->disk_count; i++)
-        config->disks[i].no_backup = !replica_sender_copies(s, i);
+        config->disks[i].no_backup = !(json_field_number(job, "copied") >> i & 1);
     r = r ?: backup_source_open(&s->source, &s->op.location.home, config, s->op.client, err);
     s->source.is_for_replica = true;
     return r;
