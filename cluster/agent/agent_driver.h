@@ -55,6 +55,7 @@ struct agent_driver {
     struct agent_slot *slots;
     uint64_t due_at; // the latest time for the next poll, which the current one may bring forward
     uint64_t replica_port; // on which this host receives replicas, or 0
+    bool cannot_listen;    // the replica listener has no port, and the log says why
     uint64_t facts_at;     // when this host's facts were last refreshed
     struct host_pools pools;
     struct preparation reclaims; // deletes old copies in pools that are nearly full

@@ -133,7 +133,11 @@ static uint64_t replica_driver_listen(struct agent_driver *driver, json_t *wante
         log_warning("cannot receive replicas: %s", err.message);
     json_auto_t *report = replica_job_read_report(driver->local.dir.path, REPLICA_LISTENER, "");
     const uint64_t port = json_field_number(report, "port");
-    const uint64_t wait_ns = report ? BEHIND_POLL_NS : BEHIND_POLL_NS / 4; // none: it's starting
+    if (report && !port && !driver->cannot_listen)
+        log_warning("cannot receive replicas: %s", json_field_text(report, "problem"));
+    driver->cannot_listen = report && !port;
+    // Poll faster until the listener's first report.
+    const uint64_t wait_ns = report ? BEHIND_POLL_NS : BEHIND_POLL_NS / 4;
     if (!port)
         driver->due_at = MIN(driver->due_at, clock_boottime_ns() + wait_ns);
     return port;

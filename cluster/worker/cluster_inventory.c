@@ -468,8 +468,10 @@ static void finding_check(const struct finding *f, struct error *problem)
                   "stop it, bind it to this host with `ferry set --host`, and start it");
     else if (finding_may_be_the_disk(f) && f->evidence.copy == DISK_COPY_UNDECIDED)
         error_set(problem, ESTALE,
-                  "this copy is from an unfinished migration or failover, and no guest has written "
-                  "to it. Only use it if the machine can't start from any other copy");
+                  "this copy (epoch %" PRIu64
+                  ") is from an interrupted migration or failover. A copy with a lower epoch is "
+                  "only newer if its file was modified later",
+                  f->evidence.epoch);
     else if (finding_may_be_the_disk(f) && f->evidence.epoch > f->expected.record.epoch)
         error_set(problem, ESTALE,
                   "the machine may have moved here after the cluster backup (this copy has epoch "

@@ -124,6 +124,10 @@ static int base_find_digest(int fd, const char *base, const struct stat *st, boo
     auto_close int cache = block_base_open_record(path, st, O_RDONLY, digest);
     if (cache >= 0 && base_is_untouched(digest, st))
         return 0;
+    // A base that was only just written must survive a power failure, as the guest's writes do.
+    // Read-only file systems may not support fsync().
+    if (fsync(fd) != 0 && errno != EINVAL && errno != EROFS)
+        return error_set_errno(err, errno, "cannot flush backing file '%s'", base);
     int r = base_compute(base, fd, st, digest, err);
     if (r)
         return r;
@@ -166,10 +170,6 @@ int block_base_describe(int base_fd, const char *base, struct block_map_header *
     int r = base_read_status(base_fd, &st, header);
     if (r)
         return error_set_errno(err, -r, "cannot determine the backing file size");
-    // A base that was only just written must survive a power failure, as the guest's writes do.
-    // Read-only file systems may not support fsync().
-    if (base && fsync(base_fd) != 0 && errno != EINVAL && errno != EROFS)
-        return error_set_errno(err, errno, "cannot flush backing file '%s'", base);
     return base && S_ISREG(st.st_mode)
                ? base_find_digest(base_fd, base, &st, false, &header->base_digest, err)
                : 0;

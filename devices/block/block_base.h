@@ -8,8 +8,8 @@
 #include "base/error.h"
 #include "devices/block/block_map.h"
 
-// Flushes the base, and fills the members of a new map's header that describe it. `base` is the
-// path of `base_fd`; with NULL, the file is neither flushed nor read. Returns 0 or -errno with a
+// Fills the members of a new map's header that describe the base. `base` is the path of `base_fd`;
+// with NULL, no digest is computed. Computing one also flushes the file. Returns 0 or -errno with a
 // message.
 int block_base_describe(int base_fd, const char *base, struct block_map_header *header,
                         struct error *err);

@@ -71,12 +71,20 @@ require "the roles have swapped again" await replica_is db current h2
 # ---- a stopped machine ----
 require "another machine has a disk that its user named" create_writer mail "" --replica h2 --disk ssd:mail.img,size=1M
 quiet on 3 stop mail && await replica_is mail exact h2
+create_writer old "" --replica h2 && quiet on 3 stop old && await replica_is old exact h2
 quiet on 3 stop db
 require "a stopped machine gets a last update" await replica_is db exact h2
 invariant "after which both copies are identical" await replica_matches db
 power_off 1
 await is_fenced 1
 check "so a plain start can use the replica" eval 'quiet on 3 start db && runs_on db h2'
+state=$work/ssd2/.replicas/$(machine_field old uuid 3)/state
+jq '.epoch -= 1' "$state" >"$work/state" && cp "$work/state" "$state" # as if the pool had been restored from a backup
+on 3 start old --from-replica --yes --timeout 1s >/dev/null 2>&1
+invariant "an older replica doesn't pass for an exact one" await status_warns "'old'.*older than the cluster expected" 3
+quiet on 3 stop old
+says "but a person can accept the loss" 0 "*will lose all writes*" on 3 start old --from-replica --yes
+quiet on 3 vm kill old && quiet on 3 vm rm old --yes
 says "a deletion that would keep that disk doesn't destroy its only copy" 1 "*only its replica*" on 3 vm rm mail --yes
 check "unless the replica is given up" eval 'quiet on 3 set mail --replica off && quiet on 3 vm rm mail --yes'
 check "a machine whose second host is removed can still be changed" eval 'quiet on 3 cluster remove h1 && quiet on 3 set db --memory 48M'

@@ -31,14 +31,6 @@ is_exact() { quiet on 3 stop db && await replica_is db exact "$1"; }
 swaps() { is_exact "$2" && quiet on 3 start db --from-replica --yes && await replica_is db current "$1" && not has_lost_disks "${1#h}"; }
 check "a manual failover that loses nothing keeps no second copy either" eval 'swaps h1 h2 && swaps h2 h1'
 
-# This is what happens if the replica's pool is restored from a backup.
-outdate_replica() { for state in "$work"/ssd2/.replicas/*/state; do jq '.epoch -= 1' "$state" >"$work/state" && cp "$work/state" "$state"; done; }
-is_exact h2 && await test ! -s "$work"/ssd2/.replicas/*/log && outdate_replica
-on 3 start db --from-replica --yes --timeout 1s >/dev/null 2>&1
-invariant "an older replica doesn't pass for an exact one" await status_warns "'db'.*older than the cluster expected" 3
-check "and the holder repairs it" eval 'is_exact h2 && quiet on 3 start db --from-replica --yes && quiet on 3 migrate db h1'
-await replica_is db current h2
-
 require "the host shuts down again" shuts_down 1
 disk=$work/ssd1/$(machine_field db 'description.disks[0].path[4:]' 3)
 rm -r "$work/spare"
@@ -93,7 +85,9 @@ check "a drain only swaps the roles" eval 'quiet on 3 cluster drain h1 --wait &&
 power_off 1
 check "the replica moves when its host is removed" await quiet on 3 cluster remove h1
 check "the status reports that its only port is in use" await status_warns "'db'.*'h4' isn't listening" 3
-check "while one worker waits for that port" await eval 'ip netns pids "$net-4" | xargs ps -o etimes=,comm= | grep -E "^ *([2-9]|[0-9]{2,}) ferry-replica"'
+listeners() { ip netns pids "$net-4" | xargs ps -o etimes=,comm= | awk '$2 == "ferry-replica" && $1 >= 2' | wc -l; }
+check "while one worker keeps waiting for that port" await eval '[ "$(listeners)" = 1 ]'
+check "and the log says why" await grep -q "cannot receive replicas: .*in use" "$work/log4"
 kill "$squatter"
 check "the replica then becomes current there" await replica_is db current h4
 invariant "no machine ran twice" check_traces

@@ -30,6 +30,7 @@ void machine_size_lower(struct machine_config *config, uint64_t cpus, uint64_t m
         return;
     config->cpus = (unsigned)MIN(config->cpus, cpus ?: UINT64_MAX);
     config->memory = MIN(config->memory, memory ?: UINT64_MAX);
+    machine_size_trim_cpu_time(config, machine_size_max_cpus(config));
 }
 
 int machine_size_check_maximums(const struct machine_config *config, config_members chosen,

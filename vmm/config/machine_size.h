@@ -22,8 +22,9 @@ unsigned machine_size_max_cpus(const struct machine_config *config);
 unsigned machine_size_possible_cpus(const struct machine_config *config);
 // Drops the CPU time settings of all but the first `count` vCPUs.
 void machine_size_trim_cpu_time(struct machine_config *config, unsigned count);
-// Lowers a resizable machine's size to `cpus` vCPUs and `memory` bytes. Ignores a value that is 0
-// or above the current one, and does nothing if the size is fixed.
+// Lowers a resizable machine's size for its next start to `cpus` vCPUs and `memory` bytes, and
+// drops the settings of vCPUs that it then can't have. Ignores a value that is 0 or above the
+// current one, and does nothing if the size is fixed.
 void machine_size_lower(struct machine_config *config, uint64_t cpus, uint64_t memory);
 // Returns -EINVAL if a maximum that the user has just `chosen` is below the size. Saved maximums
 // aren't checked, because a machine may outgrow them at its next start.

@@ -180,7 +180,7 @@ static int replica_receiver_bind(const struct replica_job *job, struct channel_a
                 ?: channel_listen(address, err);
         if (fd >= 0 || !replica_job_is_current(job))
             return fd;
-        replica_job_report(job, json_object());
+        replica_job_report(job, json_pack("{s:s}", "problem", err->message));
     }
 }
 

@@ -40,4 +40,11 @@ head -c 10001 /dev/urandom >"$work/odd.raw"
 require "a base ends within a sector" run odd disks --disk "$work/odd,base=$work/odd.raw,format=raw"
 await eval 'ferry logs odd | grep -q "disks ready"'
 check "the guest reads its last bytes, too" guest_reads odd "$work/odd.raw"
+
+# Otherwise a power failure could truncate the base, after the guest has flushed its own writes.
+flushes_base() { ASAN_OPTIONS=$ASAN_OPTIONS:detect_leaks=0 strace -fy -e fsync -o "$work/calls" ferry "$@" && grep "fresh.raw>) *= 0" "$work/calls"; }
+cp "$work/base.raw" "$work/fresh.raw"
+check "a new base is flushed" flushes_base set web --disk "$work/fresh,base=$work/fresh.raw"
+ferry kill web >/dev/null && cp "$work/base.raw" "$work/fresh.raw"
+check "and so is one that was restored from a copy" flushes_base disk export web/disk2 "$work/exported"
 finish
