@@ -105,7 +105,7 @@ class Records:
 
     def __init__(self, hosts, uuid):
         self.paths = {host: f"{hosts.work}/run{host}/{uuid}/console.log" for host in (1, 2)}
-        self.files, self.unparsed = {}, {1: b"", 2: b""}
+        self.files, self.unparsed = {1: {}, 2: {}}, {1: b"", 2: b""}  # `files`: by inode, oldest first
         self.writer = 1  # the host of the last line
         self.written = []  # (number, time_ms) of some of the records that the disks should hold
         self.boots = []  # (host, previous host, whether the disks were consistent, the entries of `written` that they didn't hold)
@@ -116,7 +116,7 @@ class Records:
     def close(self):
         self.is_closed.set()
         self.thread.join()
-        for file in self.files.values():
+        for file in (*self.files[1].values(), *self.files[2].values()):
             file.close()
 
     def follow(self):
@@ -124,16 +124,16 @@ class Records:
             self.poll()
 
     def read(self, host):
-        file = self.files.get(host)
-        if file and os.fstat(file.fileno()).st_size < file.tell():
-            file.seek(0)
-        text = file.read() if file else b""
+        """Keeps every log open, because a failed incoming migration puts the previous one back, and its lines mustn't count twice."""
+        files, text = self.files[host], b""
         with contextlib.suppress(FileNotFoundError):
-            if not file or not os.path.samestat(os.stat(self.paths[host]), os.fstat(file.fileno())):
-                self.files[host] = open(self.paths[host], "rb", buffering=0)  # pylint: disable=consider-using-with
-                text += (file.read() if file else b"") + self.files[host].read()
-                if file:
-                    file.close()
+            file = open(self.paths[host], "rb", buffering=0)  # pylint: disable=consider-using-with
+            if files.setdefault(os.fstat(file.fileno()).st_ino, file) is not file:
+                file.close()
+        for file in files.values():
+            if os.fstat(file.fileno()).st_size < file.tell():
+                file.seek(0)
+            text += file.read()
         complete, newline, self.unparsed[host] = (self.unparsed[host] + text).rpartition(b"\n")
         return complete + newline
 
