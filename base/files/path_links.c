@@ -58,7 +58,9 @@ static int path_links_descend(char done[PATH_MAX], const char *name, size_t leng
     return 1;
 }
 
-int path_links_trace(const char *path, char resolved[PATH_MAX], json_t *links)
+// Returns 1 if `stops`, which may be NULL, accepted a prefix of the result.
+static int path_links_walk(const char *path, char resolved[PATH_MAX], json_t *links,
+                           bool (*stops)(const char *prefix))
 {
     char todo[PATH_MAX], target[PATH_MAX];
     unsigned count = 0;
@@ -76,6 +78,8 @@ int path_links_trace(const char *path, char resolved[PATH_MAX], json_t *links)
             return has_grown;
         if (!has_grown || !resolved[path_links_measure_anchor(resolved)])
             continue;
+        if (stops && stops(resolved))
+            return 1;
         const ssize_t size = readlink(resolved, target, sizeof(target) - 1);
         if (size <= 0)
             continue; // it is no link, or whoever opens the path reports the error
@@ -95,6 +99,18 @@ int path_links_trace(const char *path, char resolved[PATH_MAX], json_t *links)
     if (!*resolved)
         strcpy(resolved, "/");
     return 0;
+}
+
+int path_links_trace(const char *path, char resolved[PATH_MAX], json_t *links)
+{
+    return path_links_walk(path, resolved, links, NULL);
+}
+
+bool path_links_trace_until(const char *path, bool (*stops)(const char *prefix),
+                            char prefix[PATH_MAX])
+{
+    json_auto_t *links = json_array();
+    return path_links_walk(path, prefix, links, stops) == 1;
 }
 
 static const char *path_links_location(const json_t *link)

@@ -30,6 +30,10 @@
 int path_links_trace(const char *path, char resolved[PATH_MAX], json_t *links);
 // The same, but fails with -ELOOP at a link that ferry doesn't follow.
 int path_links_follow(const char *path, char resolved[PATH_MAX]);
+// Resolves a path one component at a time, and calls `stops` before it accesses each one. Returns
+// true, along with the resolved prefix, as soon as `stops` does.
+bool path_links_trace_until(const char *path, bool (*stops)(const char *prefix),
+                            char prefix[PATH_MAX]);
 // Resolves a path that a user names. Fails with -ELOOP at a link that a guest or another host may
 // have made, if the path ends outside that shared directory. `links` may be NULL.
 int path_links_resolve(const char *path, char resolved[PATH_MAX], json_t *links, struct error *err);

@@ -13,6 +13,7 @@
 #include "devices/block/block_nbd.h"
 #include "devices/pci.h"
 #include "host/disks/disk_files.h"
+#include "host/disks/hung_storage.h"
 #include "host/disks/relocation.h"
 
 #define STAGING ".incoming-"
@@ -23,9 +24,12 @@ enum { FORMAT_VERSION = 1, STATE_DIGITS = 8 };
 bool inventory_is_same_file(const char *path, const char *other)
 {
     struct stat one, two;
-    return other &&
-           (strcmp(path, other) == 0 || (stat(path, &one) == 0 && stat(other, &two) == 0 &&
-                                         one.st_dev == two.st_dev && one.st_ino == two.st_ino));
+    if (!other)
+        return false;
+    if (strcmp(path, other) == 0)
+        return true;
+    return !hung_storage_separates(path, other) && stat(path, &one) == 0 &&
+           stat(other, &two) == 0 && one.st_dev == two.st_dev && one.st_ino == two.st_ino;
 }
 
 bool inventory_is_disk_name(const char *name)
@@ -51,6 +55,8 @@ static bool inventory_is_directly_in(const char *directory, const char *path)
 
 bool inventory_is_inside(const struct inventory_machine *machine, const char *path)
 {
+    if (hung_storage_separates(machine->directory, path))
+        return false;
     auto_free char *directory = realpath(machine->directory, NULL);
     auto_free char *file = realpath(path, NULL);
     if (!directory || !file)
@@ -86,29 +92,37 @@ struct inventory_machine *inventory_find_machine(const struct inventory *invento
     return NULL;
 }
 
+static struct inventory_disk *inventory_find_entry(const struct inventory_machine *machine,
+                                                   const char *path, bool by_name)
+{
+    for (size_t i = 0; i < machine->disk_count; i++)
+        if (by_name ? strcmp(path, machine->disks[i].path) == 0
+                    : inventory_is_same_file(path, machine->disks[i].path))
+            return &machine->disks[i];
+    return NULL;
+}
+
 struct inventory_disk *inventory_find_file(const struct inventory_machine *machine,
                                            const char *path)
 {
-    for (size_t i = 0; machine && i < machine->disk_count; i++)
-        if (machine->has_only_paths ? strcmp(path, machine->disks[i].path) == 0
-                                    : inventory_is_same_file(path, machine->disks[i].path))
-            return &machine->disks[i];
-    return NULL;
+    return machine ? inventory_find_entry(machine, path, machine->has_only_paths) : NULL;
 }
 
 struct inventory_disk *inventory_add_file(struct inventory_machine *machine, const char *path,
                                           const char *base)
 {
-    struct inventory_disk *disk = inventory_find_file(machine, path);
+    const bool is_hung = machine->skips_hung && hung_storage_has(path);
+    const bool by_name = machine->has_only_paths || is_hung;
+    struct inventory_disk *disk = inventory_find_entry(machine, path, by_name);
     if (!disk) {
         if (array_reserve(machine->disks, machine->disk_count, machine->disk_capacity) != 0)
             return NULL;
         disk = &machine->disks[machine->disk_count];
-        const bool is_missing = !machine->has_only_paths && inventory_is_missing(path);
         *disk = (struct inventory_disk){.path = strdup(path),
                                         .number = -1,
                                         .state = DISK_STATE_CURRENT,
-                                        .is_missing = is_missing};
+                                        .is_missing = !by_name && inventory_is_missing(path),
+                                        .is_hung = is_hung};
         if (!disk->path)
             return NULL;
         machine->disk_count++;
@@ -186,11 +200,21 @@ static int inventory_write_entry(struct inventory_disk disk, json_t *copies, str
                                                        : error_set(err, ENOMEM, "out of memory");
 }
 
+int inventory_check_responsive(const struct inventory_machine *machine, struct error *err)
+{
+    for (size_t i = 0; i < machine->disk_count; i++)
+        if (machine->disks[i].is_hung)
+            return inventory_check_storage(&machine->disks[i], err);
+    return 0;
+}
+
 int inventory_save(const struct inventory *inventory, const struct inventory_machine *machine,
                    struct error *err)
 {
     json_auto_t *document = json_pack("{s:s, s:[]}", "name", machine->name, "copies");
-    int r = 0;
+    int r = inventory_check_responsive(machine, err);
+    if (r)
+        return r;
     inventory_update_mounts(machine);
     for (size_t i = 0; i < machine->disk_count && !r; i++)
         if (!machine->disks[i].is_forgotten || machine->disks[i].number >= 0)
@@ -218,6 +242,7 @@ static int inventory_read_entry(struct inventory_machine *machine, const json_t 
         return r ? r : error_set(err, ENOMEM, "out of memory");
     }
     entry.is_missing = disk->is_missing;
+    entry.is_hung = disk->is_hung;
     entry.slot = entry.slot < PCI_SLOTS ? entry.slot : 0;
     inventory_free_disk(disk);
     *disk = entry;
@@ -479,6 +504,8 @@ static void inventory_settle_states(struct inventory_machine *machine)
     for (size_t i = 0; i < machine->disk_count; i++) {
         struct inventory_disk *disk = &machine->disks[i];
         disk->state = inventory_find_state(machine, disk);
+        if (disk->is_hung)
+            continue;
         enum disk_change change = disk->state == DISK_STATE_OLD && !disk->is_missing
                                       ? disk_stamp_compare(&disk->stamp, disk->path)
                                       : DISK_UNCHANGED;
@@ -533,6 +560,8 @@ static int inventory_read_machine(struct inventory *inventory, int root, const c
                                           .snapshots = json_array(),
                                           .needs = json_array(),
                                           .has_only_paths = flags & INVENTORY_ONLY_PATHS};
+    machine->skips_hung =
+        !machine->has_only_paths && flags & (INVENTORY_AWAY | INVENTORY_EVERYTHING);
     outgoing = NULL;
     snprintf(machine->name, sizeof(machine->name), "%s", name);
     if (migration == SAVED_DAMAGED)

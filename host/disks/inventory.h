@@ -47,6 +47,7 @@ struct inventory_disk {
     bool made_by_ferry, read_only;
     uint32_t next_state; // the history state of an incoming migration's copy; 0: none
     bool is_missing;
+    bool is_hung;      // its storage didn't respond, so only the recorded facts are known
     bool is_touched;   // an old copy, but its state is unknown because of DISK_TOUCHED
     bool is_outdated;  // by `ferry disk outdate`: the user has chosen the other copy
     bool is_forgotten; // removed by `ferry disk rm`, but perhaps still in the configuration
@@ -64,6 +65,7 @@ struct inventory_machine {
     struct error damage;    // the error from an unreadable file; code 0 if there is none
     bool has_unknown_needs; // the unreadable file is the configuration or a snapshot's record
     bool has_only_paths;    // it was read with INVENTORY_ONLY_PATHS
+    bool skips_hung;        // it was read along with others, which its storage must not block
     bool is_unreachable;    // its directory is a link, whose storage may not be mounted
 };
 
@@ -83,6 +85,7 @@ enum inventory_flags {
     // Blocks changes by other processes until inventory_close(). Take this lock last, and don't
     // fork.
     INVENTORY_LOCK = 1,
+    // The next two flags also keep unresponsive storage from blocking: see `is_hung`.
     INVENTORY_AWAY = 2,       // also read the machines that are not on this host
     INVENTORY_EVERYTHING = 4, // read all machines, and their snapshots
     // Doesn't look at the disks' files, whose storage may hang. Only the recorded paths are valid
@@ -112,6 +115,9 @@ struct inventory_disk *inventory_add_disk(struct inventory_machine *machine,
                                           const struct disk_config *config);
 // Describes a disk's files for reading. The strings stay the entry's.
 struct disk_config inventory_files_of(const struct inventory_disk *disk);
+// Fails with -ETIMEDOUT if one of the machine's disks is hung. Such a machine can't be changed,
+// because its disks' states are incomplete.
+int inventory_check_responsive(const struct inventory_machine *machine, struct error *err);
 // Writes the machine's disks.json durably. The inventory must be locked.
 int inventory_save(const struct inventory *inventory, const struct inventory_machine *machine,
                    struct error *err);
@@ -177,9 +183,12 @@ json_t *inventory_list_problems(const struct inventory *inventory);
 
 // ---- bases (inventory_bases.c) ----
 
+// Whether a qcow2 disk still uses its backing files, which `qemu-img rebase` can change.
+bool inventory_needs_backing(const struct inventory_disk *disk);
 // Whether the disk is based on the file at `path`.
 bool inventory_is_overlay_of(const struct inventory_disk *disk, const char *path);
 // Whether the disk at `path` needs its base, which may be NULL. A reflink copy doesn't.
+// This function and the next assume that a disk on unresponsive storage needs its files.
 bool inventory_needs_base(const char *path, const char *base);
 // Fails with -EBUSY if `config` writes to a user's file on which an overlay or a snapshot is based.
 int inventory_check_bases(const char *root, const struct machine_config *config, struct error *err);
@@ -192,7 +201,8 @@ bool inventory_is_mount_point(const char *path);
 bool inventory_update_mounts(const struct inventory_machine *machine);
 // After a forced start: takes the files that lie in the mount points for the machine's disks.
 int inventory_forget_mounts(const char *root, const char *name, struct error *err);
-// Fails with -ENODEV if the disk's storage isn't mounted, even if a file has the disk's path.
+// Fails with -ENODEV if the disk's storage isn't mounted, even if a file has the disk's path,
+// and with -ETIMEDOUT if the disk is hung.
 int inventory_check_storage(const struct inventory_disk *disk, struct error *err);
 // The same for those disks of a saved machine whose files exist, and which `config` has. NULL
 // stands for the machine's configuration.

@@ -3,6 +3,7 @@
 
 #include "base/json_fields.h"
 #include "devices/block/block_overlay.h"
+#include "host/disks/hung_storage.h"
 #include "host/disks/inventory.h"
 #include "vmm/qcow2/qcow2_chain.h"
 
@@ -13,17 +14,24 @@
 
 bool inventory_needs_base(const char *path, const char *base)
 {
-    return base && block_overlay_find_kind(path, NULL) != BLOCK_OVERLAY_COPY;
+    return base &&
+           (hung_storage_has(path) || block_overlay_find_kind(path, NULL) != BLOCK_OVERLAY_COPY);
+}
+
+bool inventory_needs_backing(const struct inventory_disk *disk)
+{
+    struct qcow2_header header;
+    char backing[PATH_MAX];
+    return json_array_size(disk->backing) &&
+           (hung_storage_has(disk->path) ||
+            qcow2_chain_peek(disk->path, &header, backing, &(struct error){0}) || *backing);
 }
 
 bool inventory_is_overlay_of(const struct inventory_disk *disk, const char *path)
 {
-    struct qcow2_header header;
-    char backing[PATH_MAX];
     for (size_t i = 0; i < json_array_size(disk->backing); i++)
-        // `qemu-img rebase` may have made the disk independent since it was described.
         if (inventory_is_same_file(path, json_string_value(json_array_get(disk->backing, i))))
-            return qcow2_chain_peek(disk->path, &header, backing, &(struct error){0}) || *backing;
+            return inventory_needs_backing(disk);
     return inventory_is_same_file(path, disk->base) && inventory_needs_base(disk->path, disk->base);
 }
 
@@ -46,7 +54,8 @@ static int inventory_check_overlays(const char *root, const char *machine_name, 
 {
     char name[INVENTORY_NAME_SIZE];
     auto_inventory struct inventory inventory = {0};
-    const int r = inventory_open(&inventory, root, machine_name, 0, err);
+    // With INVENTORY_AWAY, that machine's storage can't block the reading.
+    const int r = inventory_open(&inventory, root, machine_name, INVENTORY_AWAY, err);
     const struct inventory_machine *machine = inventory_find_machine(&inventory, machine_name);
     if (r || !machine)
         return r;

@@ -379,6 +379,8 @@ static enum disk_relation inventory_compare_with_current(const struct inventory_
 int inventory_delete(const struct inventory *inventory, struct inventory_machine *machine,
                      struct inventory_disk *disk, bool is_requested, struct error *err)
 {
+    if (inventory_check_responsive(machine, err) != 0)
+        return -ETIMEDOUT;
     const struct disk_facts facts = {.state = disk->state,
                                      .made_by_ferry = disk->made_by_ferry,
                                      .is_requested = is_requested,
@@ -403,6 +405,8 @@ int inventory_delete(const struct inventory *inventory, struct inventory_machine
 int inventory_outdate(const struct inventory *inventory, const struct inventory_machine *machine,
                       struct inventory_disk *disk, struct error *err)
 {
+    if (disk->is_hung)
+        return inventory_check_storage(disk, err);
     if (machine->migration != SAVED_MIGRATED)
         return error_set(err, EBUSY, "'%s' isn't recorded as migrated to another host",
                          machine->name);
@@ -493,7 +497,7 @@ int inventory_check_removal(const struct inventory *inventory,
                             struct error *err)
 {
     char name[INVENTORY_NAME_SIZE];
-    int r = inventory_check_directory(inventory, machine, err)
+    int r = inventory_check_responsive(machine, err) ?: inventory_check_directory(inventory, machine, err)
                 ?: inventory_check_independent(inventory, machine, err);
     for (size_t i = 0; i < machine->disk_count && !r; i++) {
         const struct inventory_disk *disk = &machine->disks[i];

@@ -92,6 +92,11 @@ int inventory_forget_mounts(const char *root, const char *name, struct error *er
 
 int inventory_check_storage(const struct inventory_disk *disk, struct error *err)
 {
+    if (disk->is_hung)
+        return error_set(err, ETIMEDOUT,
+                         "cannot access '%s': its storage isn't responding. Check the file server, "
+                         "and then try again",
+                         disk->path);
     if (inventory_is_uncovered(disk))
         return error_set(
             err, ENODEV,

@@ -10,6 +10,7 @@
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/overlay_mark.h"
+#include "host/disks/hung_storage.h"
 #include "host/disks/inventory.h"
 #include "vmm/qcow2/backing_record.h"
 
@@ -107,12 +108,12 @@ json_t *inventory_list_needs(const struct inventory *inventory,
                                                                 "user", machine->name, "attached",
                                                                 k == 0));
             bool is_gone = disk->is_forgotten || (disk->is_missing && disk->number < 0);
-            for (size_t k = 0; k < json_array_size(disk->backing) && !is_gone; k++) {
-                const char *path = json_string_value(json_array_get(disk->backing, k));
-                if (inventory_is_overlay_of(disk, path))
-                    r |= json_array_append_new(
-                        needs, json_pack("{s:s, s:s}", "path", path, "user", machine->name));
-            }
+            if (is_gone || !inventory_needs_backing(disk))
+                continue;
+            for (size_t k = 0; k < json_array_size(disk->backing); k++)
+                r |= json_array_append_new(needs, json_pack("{s:O, s:s}", "path",
+                                                            json_array_get(disk->backing, k),
+                                                            "user", machine->name));
         }
         r |= json_array_extend(needs, machine->needs);
     }
@@ -219,7 +220,7 @@ int inventory_check_image(const void *opaque, const char *path, struct error *er
 static const char *inventory_key_of_file(const char *path, char out[48])
 {
     struct stat st;
-    if (stat(path, &st) != 0)
+    if (hung_storage_has(path) || stat(path, &st) != 0)
         return path;
     snprintf(out, 48, "%ju:%ju", (uintmax_t)st.st_dev, (uintmax_t)st.st_ino);
     return out;
@@ -242,17 +243,32 @@ bool inventory_is_plugged(const struct inventory_machine *machine,
                           const struct inventory_disk *disk)
 {
     char holder[80];
-    if (disk->state != DISK_STATE_DETACHED || machine->migration == SAVED_MIGRATED)
+    if (disk->state != DISK_STATE_DETACHED || machine->migration == SAVED_MIGRATED || disk->is_hung)
         return false;
     auto_close int fd = path_open(disk->path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
     return fd >= 0 && block_image_holder(fd, false, holder, sizeof(holder));
 }
 
+// Sets st_size to the size that the guest sees, and appends the disk's map, if any, to `files`.
+static void inventory_measure_disk(const struct inventory_disk *disk, struct stat *st,
+                                   json_t *files)
+{
+    struct qcow2_header header;
+    char backing[PATH_MAX], map[PATH_MAX];
+    if (stat(disk->path, st) != 0)
+        *st = (struct stat){0};
+    if (disk->backing && qcow2_chain_peek(disk->path, &header, backing, &(struct error){0}) == 0)
+        st->st_size = (off_t)header.size;
+    st->st_size = (off_t)overlay_mark_subtract(disk->path, (uint64_t)st->st_size);
+    if (block_overlay_has_map(disk->path) && block_overlay_map_path(disk->path, map) == 0)
+        json_array_append_new(files, json_string(map));
+}
+
 static json_t *inventory_describe_with(const json_t *index, const struct inventory_machine *machine,
                                        const struct inventory_disk *disk)
 {
-    char name[INVENTORY_NAME_SIZE], key[48], map[PATH_MAX];
-    struct stat st;
+    char name[INVENTORY_NAME_SIZE], key[48];
+    struct stat st = {0};
     const char *user;
     json_t *users = json_array(), *files = json_pack("[s]", disk->path), *member;
     json_t *set = json_object_get(index, inventory_key_of_file(disk->path, key));
@@ -261,14 +277,8 @@ static json_t *inventory_describe_with(const json_t *index, const struct invento
     bool is_plugged = !json_array_size(users) && inventory_is_plugged(machine, disk);
     if (is_plugged)
         json_array_append_new(users, json_string(machine->name));
-    if (stat(disk->path, &st) != 0)
-        st = (struct stat){0};
-    struct qcow2_header header;
-    char backing[PATH_MAX];
-    if (disk->backing && qcow2_chain_peek(disk->path, &header, backing, &(struct error){0}) == 0)
-        st.st_size = (off_t)header.size;
-    if (block_overlay_has_map(disk->path) && block_overlay_map_path(disk->path, map) == 0)
-        json_array_append_new(files, json_string(map));
+    if (!disk->is_hung)
+        inventory_measure_disk(disk, &st, files);
     json_t *object = json_from_fields((const struct json_field[]){
         {"name", json_string(inventory_name_disk(machine, disk, name))},
         {"machine", json_string(machine->name)},
@@ -281,8 +291,8 @@ static json_t *inventory_describe_with(const json_t *index, const struct invento
         {"made_by", json_string(disk->made_by_ferry ? "ferry" : "user")},
         {"read_only", json_boolean(disk->read_only)},
         {"missing", json_boolean(disk->is_missing)},
-        {"size_bytes",
-         json_integer((json_int_t)overlay_mark_subtract(disk->path, (uint64_t)st.st_size))},
+        {"unresponsive", json_boolean(disk->is_hung)},
+        {"size_bytes", json_integer(st.st_size)},
         {"stored_bytes", json_integer(st.st_blocks * 512)},
         {"used_by", users},
         {0},
@@ -322,6 +332,15 @@ json_t *inventory_list(const struct inventory *inventory)
 
 // ---- problems ----
 
+// Returns a base or backing file that is on unresponsive storage, or NULL.
+static const char *inventory_find_hung_base(const struct disk_config *disk)
+{
+    for (unsigned i = 0; i < DISK_BACKING_LIMIT && disk->backing[i]; i++)
+        if (hung_storage_has(disk->backing[i]))
+            return disk->backing[i];
+    return disk->base && hung_storage_has(disk->base) ? disk->base : NULL;
+}
+
 static int inventory_check_disk(const struct inventory_machine *machine,
                                 const struct inventory_disk *disk, struct error *err)
 {
@@ -340,6 +359,11 @@ static int inventory_check_disk(const struct inventory_machine *machine,
                          disk->path);
     auto_chain struct qcow2_chain chain = {0};
     const struct disk_config described = inventory_files_of(disk);
+    const char *hung = inventory_find_hung_base(&described);
+    if (hung)
+        return error_set(err, ETIMEDOUT,
+                         "cannot check '%s': the storage of its backing file '%s' isn't responding",
+                         disk->path, hung);
     if (described.is_qcow2)
         return qcow2_chain_open(&chain, &described, false, err)
                    ?: backing_record_check(&chain, BACKING_COMPARE, NULL, err);

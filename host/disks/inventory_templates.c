@@ -15,6 +15,7 @@
 #include "devices/block/block_base.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
+#include "host/disks/hung_storage.h"
 #include "host/disks/relocation.h"
 
 #define CACHE_BYTES  (UINT64_C(10) << 30)
@@ -122,15 +123,19 @@ static int templates_open(struct stored_templates *templates, const char *root, 
 // IDs are random, so they also identify a template in the paths of a moved data directory.
 static bool templates_has_path(const struct stored_template *t, const char *path)
 {
-    auto_free char *real = strstr(path, "/" TEMPLATES_DIRECTORY "/") ? NULL : realpath(path, NULL);
+    const bool uses_name = strstr(path, "/" TEMPLATES_DIRECTORY "/") || hung_storage_has(path);
+    auto_free char *real = uses_name ? NULL : realpath(path, NULL);
     return strstr(real ? real : path, t->id) != NULL;
 }
 
-// For an overlay whose base no record names. Its map still has the digest of its base.
+// For an overlay whose base no record names. Its map still has the digest of its base. A disk on
+// unresponsive storage may be such an overlay.
 static bool templates_is_base_of(const struct stored_template *t, const char *overlay)
 {
     char path[PATH_MAX];
     struct block_map_header header;
+    if (hung_storage_has(overlay))
+        return true;
     if (block_overlay_read_map(overlay, &header, NULL) != 0 || header.kind != BLOCK_MAP_OVERLAY)
         return false;
     for (char **file = t->files; file && *file; file++) {

@@ -90,8 +90,9 @@ static void disk_add_row(struct table *table, const json_t *disk)
     table_add(table, "%s",
               json_is_false(json_object_get(disk, "local")) ? "(shared)"
                                                             : output_text_of(disk, "host"));
-    table_add(table, "%s%s", output_text_of(disk, "state"),
-              json_is_true(json_object_get(disk, "missing")) ? ", missing" : "");
+    table_add(table, "%s%s%s", output_text_of(disk, "state"),
+              json_is_true(json_object_get(disk, "missing")) ? ", missing" : "",
+              json_is_true(json_object_get(disk, "unresponsive")) ? ", unresponsive" : "");
     table_add(table, "%s",
               units_format_size(output_number_of(disk, "size_bytes"), size, sizeof(size)));
     table_add(table, "%s",

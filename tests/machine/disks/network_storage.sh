@@ -65,11 +65,24 @@ if [ "${1:-}" != mounted ]; then
     at_exit "kill -CONT $server; kill_machines; umount -l $work/hangs"
     await mountpoint -q "$work/hangs"
     require "a machine has its disks on another server" run far idle --disk "$work/hangs/far0,size=1M" --disk "$work/hangs/far1,size=1M"
+    truncate -s 1M "$work/hangs/base" "$work/local-base"
+    ln -s hangs "$work/link-to-server"
+    require "another has a base image there" run based idle --disk "$work/based,base=$work/link-to-server/base"
+    require "a third has an overlay there" run overlaid idle --disk "$work/hangs/overlay,base=$work/local-base"
+    ferry kill overlaid >/dev/null
     kill -STOP $server
     check "while that server hangs, a machine with a local disk starts" \
         timeout 60 ferry run "$GUEST" --append test=power --memory 32M --name near --detach --disk "$work/near,size=1M"
     check "and restarts" timeout 60 ferry restart near
+    check "and is cloned" timeout 60 ferry clone near --name twin
+    says "disks are listed" 0 "*far/disk0 *current, unresponsive*near/disk0 *current *1 MiB*" timeout 60 ferry disk ls
+    says "and checked" 1 "*far/disk1: *isn't responding*" timeout 60 ferry disk check
+    check "unrelated machines are removed" timeout 60 ferry rm --force --yes near twin
+    says "a machine on that server is kept" 1 "*overlay*isn't responding*" timeout 60 ferry rm --yes overlaid
+    says "its local base is still protected" 1 "*would corrupt*overlaid/disk0*" \
+        timeout 60 ferry run "$GUEST" --memory 32M --name writer --detach --disk "$work/local-base"
     kill -CONT $server
+    says "disks are no longer reported as unresponsive" 0 "*far/disk0 *current *1 MiB*" ferry disk ls
 
     # Some FUSE file systems never report free inodes, so only the file system can refuse a copy for that reason.
     . tests/lib/guest_program.sh
