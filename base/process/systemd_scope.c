@@ -13,7 +13,7 @@
 #include "base/process/run_program.h"
 #include "base/retry.h"
 
-enum { TIMEOUT_MS = 25000, ARGUMENTS_LIMIT = 128, BUS_SIZE = 64 };
+enum { TIMEOUT_MS = 25000, ORDERED_MS = 500, ARGUMENTS_LIMIT = 128, BUS_SIZE = 64 };
 #define SYSTEM_BUS "/run/dbus/system_bus_socket"
 
 // The command line of busctl.
@@ -193,9 +193,30 @@ static bool systemd_scope_has_process(const struct systemd_scope *scope)
     return strstr(groups, scope->unit);
 }
 
+static bool systemd_scope_await_process(const struct systemd_scope *scope, uint64_t limit_ms)
+{
+    struct retry retry = retry_begin(limit_ms, 1);
+    while (!systemd_scope_has_process(scope))
+        if (!retry_pause(&retry))
+            return false;
+    return true;
+}
+
+// The scope's After= dependencies are meant for the shutdown, but they also delay its start while
+// one of them is pending, as remote-fs.target is if a file server is down at boot. A second job in
+// this mode merges with the queued one, which then runs immediately.
+static void systemd_scope_skip_ordering(const struct systemd_scope *scope)
+{
+    struct systemd_call call;
+    auto_free char *answer = NULL;
+    systemd_call_begin(&call, "StartUnit ss");
+    systemd_call_add(&call, " %s ignore-dependencies", scope->unit);
+    run_program_within(systemd_call_split(&call), "systemd", TIMEOUT_MS, &answer,
+                       &(struct error){0});
+}
+
 int systemd_scope_await(struct systemd_scope *scope, struct error *err)
 {
-    struct retry retry = retry_begin(TIMEOUT_MS, 1);
     char reason[300];
     int status = 0;
     if (!scope->busctl)
@@ -210,12 +231,12 @@ int systemd_scope_await(struct systemd_scope *scope, struct error *err)
         return error_set(err, EIO, "cannot create a systemd scope: %s", reason);
     }
     // systemd has only queued a job so far.
-    while (!systemd_scope_has_process(scope)) {
-        if (!retry_pause(&retry))
-            return error_set(err, ETIMEDOUT, "timed out waiting for systemd to start %s",
-                             scope->unit);
-    }
-    return 0;
+    if (systemd_scope_await_process(scope, ORDERED_MS))
+        return 0;
+    systemd_scope_skip_ordering(scope);
+    if (systemd_scope_await_process(scope, TIMEOUT_MS))
+        return 0;
+    return error_set(err, ETIMEDOUT, "timed out waiting for systemd to start %s", scope->unit);
 }
 
 void systemd_scope_adopt(const char *kind, const char *name, pid_t pid)

@@ -59,9 +59,22 @@ check_weights() {
     says "and systemd keeps it" 0 70 cat "$scope/cpu.weight"
 }
 
+check_pending_mounts() {
+    systemctl stop remote-fs.target
+    systemd-run --quiet --no-block --unit slow-mount -p Type=oneshot -p Before=remote-fs.target sleep infinity
+    systemctl start --no-block remote-fs.target
+    says "remote-fs.target is pending" 0 "*remote-fs.target *start *waiting*" systemctl list-jobs
+    says "a machine starts regardless" 0 early ferry run $idle --name early -d
+    says "and stops before the remote mounts" 0 "*remote-fs.target*" systemctl show -p After "$(basename "$(scope_of early)")"
+    ferry rm --force early >/dev/null
+    systemctl stop slow-mount
+    systemctl reset-failed
+}
+
 before_reboot() {
     check_doctor
     check_weights
+    check_pending_mounts
     mkdir /srv/storage
     require "a named network" ferry net create lan
     require "a machine on it, and on other storage" ferry run $idle --name late -d --restart on-boot --net lan \
