@@ -10,6 +10,7 @@ void machine_configs_free(struct machine_configs *configs)
 {
     machine_config_free(&configs->now);
     machine_config_free(&configs->next);
+    json_decrefp(&configs->saved_disks);
 }
 
 // A copy gets its disks and its UEFI variables from the running machine.
@@ -21,6 +22,8 @@ static void machine_configs_note_omissions(struct machine_configs *configs,
     for (unsigned i = 0; i < saved->disk_count; i++)
         if (!machine_config_find_path(now, saved->disks[i].path))
             text_list_add(list, sizeof(list), ", ", "disk%u", saved->disks[i].number);
+    if (*list || saved->disk_count != now->disk_count)
+        configs->saved_disks = machine_config_part_to_json(saved, CONFIG_DISKS);
     if (saved->firmware != now->firmware)
         text_list_add(list, sizeof(list), ", ", "firmware");
     if (*list)

@@ -13,7 +13,8 @@ struct machine_configs {
     // For each start of a copy. It has the same disks and the same firmware as `now`.
     struct machine_config next;
     bool differ;
-    char note[300]; // for the user: the pending changes that `next` doesn't have, or ""
+    json_t *saved_disks; // the saved configuration's "disks" member, if those aren't `now`'s
+    char note[300];      // for the user: the pending changes that `next` doesn't have, or ""
     struct unknown_devices unknown;
 };
 

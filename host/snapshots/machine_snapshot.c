@@ -29,6 +29,7 @@ static int machine_snapshot_copy(const struct machine_snapshot *request,
     r = snapshot_copy_begin(&copy, SNAPSHOTS_OF(request->runtime_dir, request->machine),
                             &configs.now, request->name, err);
     copy.next = configs.differ ? &configs.next : NULL;
+    copy.saved_disks = configs.saved_disks;
     copy.no_command =
         client && saved_command_is_left_out(request->dir, request->runtime_dir, request->machine);
     if (!r)

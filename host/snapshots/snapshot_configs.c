@@ -414,6 +414,32 @@ static int describe_next_nics(struct machine_config *next, const struct machine_
     return r;
 }
 
+// libvirt reverts a domain's persistent definition too, so the next start omits disks that were
+// only attached live, and includes those that were only configured, if the machine still has them.
+static int describe_next_disks(struct machine_config *next, const struct machine_config *continued,
+                               const struct snapshot_source *source, struct error *err)
+{
+    const json_t *listed = json_object_get(source->record, "saved_disks");
+    auto_config struct machine_config saved = {0};
+    if (!listed)
+        return 0;
+    int r = machine_config_read_part(&saved, listed, CONFIG_DISKS, ORIGIN_HOST, err)
+                ?: machine_config_reset(next, CONFIG_DISKS, err);
+    for (unsigned i = 0; i < saved.disk_count && !r; i++) {
+        const struct disk_config *wanted = &saved.disks[i];
+        const struct disk_config *own = snapshot_source_find_disk(source, wanted);
+        for (unsigned k = 0; k < source->then.disk_count; k++)
+            if (snapshot_is_same_disk(&source->home, wanted, &source->then.disks[k]))
+                own = machine_config_find_disk(continued, source->then.disks[k].number);
+        if (!own)
+            continue;
+        r = snapshot_describe_disk(next, own, wanted->number, err);
+        if (!r)
+            next->disks[next->disk_count - 1].slot = wanted->slot;
+    }
+    return r;
+}
+
 // The guest continues with the serial numbers that it saw, but boots with the saved ones.
 static void describe_next_serials(struct machine_config *next, const struct snapshot_source *source)
 {
@@ -443,6 +469,8 @@ static int describe_pending(struct machine_config *next, const struct machine_co
         r = machine_config_reset(next, CONFIG_VSOCK, err);
     if (!r && pending & CONFIG_NETS)
         r = describe_next_nics(next, continued, source, err);
+    if (!r && source->home.with_hardware)
+        r = describe_next_disks(next, continued, source, err);
     describe_next_serials(next, source);
     machine_config_trim_boot(next);
     return r ? r : machine_config_check(next, err);

@@ -38,6 +38,7 @@ static const struct record_field snapshot_fields[] = {
     FIELD(snapshot_record, files, RECORD_ARRAY),
     FIELD(snapshot_record, description, RECORD_OBJECT),
     FIELD(snapshot_record, next, RECORD_OBJECT),
+    FIELD(snapshot_record, saved_disks, RECORD_OBJECT),
     FIELD(snapshot_record, state, RECORD_OBJECT),
     FIELD(snapshot_record, read_only_sums, RECORD_OBJECT),
     {0},

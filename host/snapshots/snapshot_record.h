@@ -21,6 +21,7 @@ struct snapshot_record {
     json_t *files; // one entry for each copy
     json_t *description;
     json_t *next;           // the configuration for the next start, if it differs
+    json_t *saved_disks;    // the disks for the next start, if they differ. Their paths aren't used
     json_t *state;          // the size and the checksum of the memory's file
     json_t *read_only_sums; // by the IDs of the disks
 };

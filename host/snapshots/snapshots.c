@@ -474,7 +474,8 @@ static int snapshots_complete(struct snapshot_copy *copy, struct error *err)
                                                json_field_number(copy->parent_record, "created_ns"),
                                            .files = copy->files,
                                            .description = config_json,
-                                           .next = next};
+                                           .next = next,
+                                           .saved_disks = copy->saved_disks};
     json_auto_t *record = snapshot_record_to_json(&fields);
     if (!record)
         return error_set(err, ENOMEM, "out of memory");

@@ -72,6 +72,7 @@ struct snapshot_copy {
     json_t *files;         // "path", and later "size" and "changed_ns"
     struct machine_config config;
     const struct machine_config *next; // set by the caller if the next start has other settings
+    json_t *saved_disks;               // borrowed from the caller's struct machine_configs, or NULL
     bool has_state, was_running;
     bool no_command;   // set by the caller if the machine runs without its saved command
     bool is_elsewhere; // set by the caller if `home` is not the machine's own directory

@@ -150,15 +150,18 @@ says "it only lets clients read" 1 "*Shop*forbidden*" virsh -c "$LIBVIRT_DEFAULT
 check "no password is logged" not grep s3cret "$work/libvirt.log"
 
 # ---- a revert, and a disk that isn't in the saved definition ----
-truncate -s 1M d && echo before 1<>d
+truncate -s 1M d configured && echo before 1<>d
 define brief idle >/dev/null
 require "a running domain gets a disk" virsh "start brief; attach-disk brief $work/d vdb"
+require "and another for its next start" virsh attach-disk brief "$work/configured" vdc --config
 virsh snapshot-create-as brief plugged >/dev/null
 echo behind 1<>d
 check "a revert" virsh snapshot-revert brief plugged
 says "keeps that file" 0 "*vdb*$work/d" virsh -q domblklist brief
 check "and gives it the snapshot's contents" grep -q before d
-virsh "destroy brief; detach-disk brief vdb --config" >/dev/null
+virsh destroy brief >/dev/null
+says "the next start only has the configured disk" 0 "configured" order brief
+says "under its own name" 0 "*vdc*$work/configured" virsh -q domblklist brief
 mv d aside && echo precious >d
 says "another file there is no disk" 1 "*isn't the file*" virsh snapshot-revert brief plugged
 check "and stays as it is" grep -q precious d
