@@ -190,6 +190,11 @@ static int copy_helper_open_exact(struct copy_helper *helper, struct copy_job *j
     auto_close int fd = copy_helper_open_stream(job, path, err);
     if (fd < 0)
         return fd;
+    if (job->is_stream && isatty(fd))
+        return error_set(err, EINVAL,
+                         "cannot copy to '%s': a guest's file could send control sequences to the "
+                         "terminal. To view the file, run: ferry exec NAME cat FILE",
+                         path);
     if (!job->is_stream && !job->is_fifo)
         r = copy_helper_check_target(job, path, makes_directory, err);
     if (r || !makes_directory)

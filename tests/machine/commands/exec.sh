@@ -72,6 +72,7 @@ says "even with trailing slashes" 1 "*would overwrite*" ferry cp tree/sub/ back/
 says "a missing source fails the copy" 1 "*cannot copy 'absent': No such*" ferry cp several absent web:
 check "before anything is copied" ferry exec web test ! -e several -a ! -e absent
 says "a file goes to standard output" 0 "root:*" ferry cp web:/etc/passwd /dev/stdout
+says "but not to a terminal" 1 "*control sequences*ferry exec*" script -qec "ferry cp web:/etc/passwd /dev/stdout" /dev/null
 echo earlier >log
 says "also if that is a log file" 0 "earlier?root:*" sh -c 'ferry cp web:/etc/passwd /dev/stdout >>log && cat log'
 says "SIGTERM ends a copy whose reader is missing" 124 "" timeout -k 60 0.3 ferry cp web:tree/data stalled
