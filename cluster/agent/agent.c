@@ -803,6 +803,10 @@ enum agent_action agent_machine_step(const struct agent_self *self, const struct
         machine->has_run = true;
         machine->failed_starts = 0;
     }
+    // Someone who changes or starts a failing machine may have fixed the cause, so retry now.
+    if (entry && machine->record_mod && machine->record_mod != entry->machine.mod)
+        machine->not_before = 0;
+    machine->record_mod = entry ? entry->machine.mod : 0;
     if (entry && (!machine->turn_since || entry->owner.stage != OWNER_STARTED))
         machine->turn_since = entry->owner.mod;
     if (local->process != LOCAL_LOST)

@@ -108,6 +108,7 @@ struct agent_machine {
     uint64_t started_at;
     uint64_t exited_at;     // when this agent first saw that the process had exited; 0: it hasn't
     uint64_t not_before;    // earliest time for the next start
+    uint64_t record_mod;    // the revision of the machine's record at the last step
     uint64_t unseen_at;     // when agent_machine_is_out_of_sight() first held, or 0
     uint32_t failures;      // consecutive failures
     uint32_t failed_starts; // the last of `failures`, in which the guest didn't even run

@@ -15,6 +15,9 @@ far() { # CLIENT COMMAND...
 }
 attach_guest_programs "$work/run1" "$work/run2"
 echo "{\"kernel\": \"$guest\", \"append\": \"test=program\", \"memory\": \"32M\", \"guest_program\": true}" >"$work/web.json"
+for invalid in '"cpus": 1, "memory": 1' '"cpus": 1, "memory": 33554433'; do
+    says "the API rejects $invalid" 1 "*invalid*" on 1 cluster api vm.create name=odd "description={\"kernel\": \"$guest\", $invalid}"
+done
 require "a machine starts" on 1 vm create web --file "$work/web.json" --net user --wait
 says "it gets ready" 0 "web: ready" far alice wait --ready web
 says "wait has a timeout" 124 "*timed out*'web' to stop*" far alice wait --timeout 300ms web
@@ -39,4 +42,10 @@ check "a snapshot freezes" on 2 vm snapshot web "$work/web.snap" --freeze on
 far alice exec web sh -c 'mkdir -p /run/cloud-init && touch /run/cloud-init/result.json'
 export FERRY_DATA_DIR="$work/ferry"
 says "ssh fails once the guest has booted without a server" 255 "*cannot log in to *nothing*listening on port 22*" far alice vm ssh web true
+far alice exec web socat TCP-LISTEN:22,bind=127.0.0.1 /dev/null >/dev/null 2>&1 &
+await far alice exec web grep -q ':0016 ' /proc/net/tcp
+says "and when it can't reach a server that listens" 255 "*doesn't respond*firewall*" far alice vm ssh web true
+on 1 inspect web >"$work/inspected.json"
+check "the output of inspect creates a similar machine" on 1 vm create twin --file "$work/inspected.json" --stopped
+says "with the same settings" 0 test=program eval 'on 1 inspect twin | jq -r .description.append'
 finish

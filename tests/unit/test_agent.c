@@ -128,6 +128,21 @@ START_TEST(test_a_start_waits_for_the_disk)
 }
 END_TEST
 
+START_TEST(test_a_changed_record_ends_the_backoff)
+{
+    struct fixture f;
+    setup(&f);
+    ck_assert_int_eq(step(&f, 0), AGENT_WAIT);
+    agent_machine_failed(&f.machine, f.now);
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_WAIT);
+    struct record machine = {.key = record_key_of(RECORD_MACHINE, UUID)};
+    machine.value.machine = record_view_machine(&f.view, UUID)->machine;
+    add(&f, &machine);
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
+    record_view_free(&f.view);
+}
+END_TEST
+
 START_TEST(test_a_start_of_unknown_outcome_starts_nothing)
 {
     struct fixture f;
@@ -706,6 +721,7 @@ int main(void)
     TCase *tcase = tcase_create("agent");
     tcase_add_test(tcase, test_a_machine_that_reports_nothing_is_not_asked);
     tcase_add_test(tcase, test_a_start_has_time_to_come_up);
+    tcase_add_test(tcase, test_a_changed_record_ends_the_backoff);
     tcase_add_test(tcase, test_an_old_process_keeps_its_memory);
     tcase_add_test(tcase, test_a_start_waits_for_the_disk);
     tcase_add_test(tcase, test_a_start_of_unknown_outcome_starts_nothing);

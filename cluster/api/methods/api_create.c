@@ -108,7 +108,8 @@ static int api_create_read_machine(struct api_call *call, struct machine_record 
     for (size_t i = 0; i < sizeof(for_images) / sizeof(for_images[0]) && !r; i++)
         if (!api_text(call, "image") && json_object_get(call->params, for_images[i]))
             r = api_refuse(call, EINVAL, "\"%s\" requires \"image\"", for_images[i]);
-    if (!r && api_blame_caller(call, machine_spec_read(&spec, described, &call->err)))
+    if (!r && api_blame_caller(call, machine_spec_read(&spec, described, &call->err)
+                                         ?: machine_config_check(&spec.config, &call->err)))
         r = error_prefix(&call->err, "\"description\"");
     if (!r)
         r = api_cpu_model_resolve(call, &spec);

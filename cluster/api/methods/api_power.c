@@ -74,8 +74,12 @@ int api_vm_start(struct api_call *call, struct change *change)
         return api_refuse(
             call, EPERM,
             "only a cluster operator can start a machine from its replica while its host is up");
-    if (entry->machine.desired == DESIRED_RUNNING && !from_replica)
-        return 1;
+    if (entry->machine.desired == DESIRED_RUNNING && !from_replica) {
+        if (strcmp(entry->state.state, "failed") != 0)
+            return 1;
+        api_vm_edit(entry, change); // a new revision of the record ends the agent's backoff
+        return 0;
+    }
     struct machine_record *machine = api_vm_edit(entry, change);
     machine_record_set_desired(machine, DESIRED_RUNNING);
     if (from_replica)

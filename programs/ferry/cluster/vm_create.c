@@ -49,6 +49,19 @@ static int apply_object(struct create_options *o, json_t *object, struct error *
     return cluster_machine_read(&o->machine, object, err) ? error_prefix(err, "%s", o->file) : 0;
 }
 
+// Replaces the output of `ferry inspect` for a cluster machine with the settings that it contains.
+static void vm_create_unwrap_inspected(json_t **object)
+{
+    json_t *config = json_object_get(*object, "description");
+    if (!json_is_object(config))
+        return;
+    json_object_set(config, "placement", json_object_get(*object, "placement"));
+    json_object_set(config, "ha", json_object_get(*object, "ha"));
+    json_incref(config);
+    json_decref(*object);
+    *object = config;
+}
+
 // With `disks` or `nets`, the file's disks or networks are ignored, because options replace them.
 static int vm_create_read_file(struct create_options *o, bool disks, bool nets, struct error *err)
 {
@@ -63,6 +76,7 @@ static int vm_create_read_file(struct create_options *o, bool disks, bool nets, 
     if (!object)
         return error_set(err, EINVAL, "%s, line %d: %s", o->file, why.line, why.text);
     struct machine_config *config = &o->machine.config;
+    vm_create_unwrap_inspected(&object);
     int r = apply_object(o, object, err);
     // A configuration with a UUID was printed for another machine, which keeps its addresses.
     for (unsigned i = 0; config_members_in(object) & CONFIG_UUID && i < config->net_count; i++)

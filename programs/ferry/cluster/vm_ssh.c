@@ -94,7 +94,7 @@ int vm_ssh_find_args(const struct common_options *common, const char *name, cons
 
 // ---- the connection ----
 
-enum { PAUSE_MS = 500 };
+enum { PAUSE_MS = 500, LISTENING_MS = 15000 };
 
 // Returns a socket, or -EAGAIN if the server doesn't answer yet.
 static int vm_ssh_connect_server(struct machine_link *link, struct error *err)
@@ -116,7 +116,7 @@ int vm_ssh_join(const struct common_options *common, const char *name, struct er
     struct login_check check = {.common = common, .name = name};
     int fd = -EAGAIN;
     struct retry retry = retry_begin(RETRY_FOREVER, PAUSE_MS);
-    for (bool waits = false; fd == -EAGAIN; waits = true) {
+    for (bool waits = false;; waits = true) {
         int r = machine_link_open(&link, common, name, err);
         if (r)
             return r;
@@ -129,10 +129,19 @@ int vm_ssh_join(const struct common_options *common, const char *name, struct er
             close(fd);
         }
         machine_link_close(&link);
-        if (fd == -EAGAIN && login_check_poll_server(&check, err) < 0)
-            return -err->code;
-        if (fd == -EAGAIN)
-            retry_pause(&retry);
+        if (fd != -EAGAIN)
+            break;
+        r = login_check_poll_server(&check, err);
+        if (r < 0)
+            return r;
+        if (r && retry.deadline_ns == RETRY_FOREVER) // the guest has booted, and its server listens
+            retry = retry_begin(LISTENING_MS, PAUSE_MS);
+        if (!retry_pause(&retry))
+            return error_set(
+                err, ETIMEDOUT,
+                "cannot connect to '%s': its SSH server is running but doesn't respond. "
+                "Allow port 22 in the guest's firewall, or use `ferry exec` instead",
+                name);
     }
     return fd < 0 ? fd : 0;
 }
