@@ -17,6 +17,7 @@
 #include "base/clock.h"
 #include "base/files/data_dir.h"
 #include "base/json_fields.h"
+#include "base/net/udp_client.h"
 #include "base/retry.h"
 #include "base/sandbox/helper_process.h"
 #include "base/wait_ready.h"
@@ -44,12 +45,6 @@ struct relay_arguments {
     uint32_t address; // of the guest
 };
 
-union relay_address {
-    struct sockaddr any;
-    struct sockaddr_in v4;
-    struct sockaddr_in6 v6;
-};
-
 // What the helper's loop waits for.
 struct relay_socket {
     enum { RELAY_LINK_EVENTS, RELAY_TCP_LISTENER, RELAY_UDP_LISTENER, RELAY_UDP_CLIENT } kind;
@@ -59,11 +54,9 @@ struct relay_socket {
 };
 
 struct relay_udp_client {
-    struct relay_socket to_guest;        // first, because the loop knows only this member
-    const struct relay_socket *listener; // NULL: the entry is free
-    union relay_address address;
-    struct in_addr asked; // the IPv4 address to which the client sends
-    uint64_t used;        // the relay's count of datagrams at that time
+    struct relay_socket to_guest; // first, because the loop knows only this member
+    struct udp_client sender;
+    uint64_t used; // the relay's count of datagrams at its last one; 0: the entry is free
 };
 
 struct relay {
@@ -223,56 +216,40 @@ static void relay_accept(struct relay *relay, const struct relay_socket *listene
 
 // ---- UDP ----
 
-union relay_packet_info {
-    struct cmsghdr header;
-    uint8_t bytes[CMSG_SPACE(sizeof(struct in_pktinfo))];
-};
-
 // Each client has a socket of its own to the guest, which tells whose answer arrives. Returns NULL
 // if a new client can't get one.
-static struct relay_udp_client *relay_find_client(struct relay *relay,
-                                                  const struct relay_udp_client *wanted)
+static struct relay_udp_client *
+relay_find_client(struct relay *relay, const struct udp_client *sender, uint16_t guest_port)
 {
     struct relay_udp_client *oldest = relay->clients;
     for (size_t i = 0; i < UDP_CLIENTS_LIMIT; i++) {
         struct relay_udp_client *client = &relay->clients[i];
-        if (client->listener == wanted->listener && client->asked.s_addr == wanted->asked.s_addr &&
-            memcmp(&client->address.v6, &wanted->address.v6, sizeof(client->address.v6)) == 0)
+        // NOLINTNEXTLINE(bugprone-suspicious-memory-comparison): see struct udp_client
+        if (client->used && memcmp(&client->sender, sender, sizeof(*sender)) == 0)
             return client;
         if (client->used < oldest->used)
             oldest = client;
     }
-    if (oldest->listener)
+    if (oldest->used)
         close(oldest->to_guest.fd);
-    *oldest = *wanted;
+    oldest->used = 0;
+    memcpy(&oldest->sender, sender, sizeof(*sender));
     oldest->to_guest.kind = RELAY_UDP_CLIENT;
-    oldest->to_guest.fd = relay_connect(relay, SOCK_DGRAM, wanted->listener->guest_port);
+    oldest->to_guest.fd = relay_connect(relay, SOCK_DGRAM, guest_port);
     if (oldest->to_guest.fd >= 0 && relay_watch(relay, &oldest->to_guest) == 0)
         return oldest;
     cleanup_close(&oldest->to_guest.fd);
-    oldest->listener = NULL;
     return NULL;
 }
 
 static void relay_pass_request(struct relay *relay, const struct relay_socket *listener)
 {
     uint8_t bytes[BUFFER_SIZE];
-    union relay_packet_info control;
-    struct in_pktinfo info = {0};
-    struct relay_udp_client sender = {.listener = listener, .address.v6 = {0}};
-    struct msghdr message = {.msg_name = &sender.address,
-                             .msg_namelen = sizeof(sender.address),
-                             .msg_iov = &(struct iovec){bytes, sizeof(bytes)},
-                             .msg_iovlen = 1,
-                             .msg_control = &control,
-                             .msg_controllen = sizeof(control)};
-    const ssize_t length = recvmsg(listener->fd, &message, 0);
+    struct udp_client sender;
+    const ssize_t length = udp_client_receive(&sender, listener->fd, bytes, sizeof(bytes));
     if (length < 0)
         return;
-    if (CMSG_FIRSTHDR(&message))
-        memcpy(&info, CMSG_DATA(&control.header), sizeof(info));
-    sender.asked = info.ipi_addr;
-    struct relay_udp_client *client = relay_find_client(relay, &sender);
+    struct relay_udp_client *client = relay_find_client(relay, &sender, listener->guest_port);
     if (!client)
         return;
     client->used = ++relay->datagrams;
@@ -285,20 +262,8 @@ static void relay_pass_answer(struct relay *relay, struct relay_udp_client *clie
     const ssize_t length = recv(client->to_guest.fd, bytes, sizeof(bytes), 0);
     if (length < 0)
         return;
-    // The answer must come from the address that the client has asked.
-    const struct in_pktinfo info = {.ipi_spec_dst = client->asked};
-    union relay_packet_info control = {.bytes = {0}};
-    control.header = (struct cmsghdr){
-        .cmsg_len = CMSG_LEN(sizeof(info)), .cmsg_level = IPPROTO_IP, .cmsg_type = IP_PKTINFO};
-    memcpy(CMSG_DATA(&control.header), &info, sizeof(info));
-    const struct msghdr message = {.msg_name = &client->address,
-                                   .msg_namelen = sizeof(client->address),
-                                   .msg_iov = &(struct iovec){bytes, (size_t)length},
-                                   .msg_iovlen = 1,
-                                   .msg_control = &control,
-                                   .msg_controllen = client->asked.s_addr ? sizeof(control) : 0};
     client->used = ++relay->datagrams;
-    sendmsg(client->listener->fd, &message, 0);
+    udp_client_reply(&client->sender, bytes, (size_t)length);
 }
 
 // ---- the helper ----
@@ -318,7 +283,7 @@ static int relay_hear_only_loopback(int listener)
 }
 
 // Returns 0 or -errno.
-static int relay_listen(struct relay *relay, const union relay_address *address, bool is_tcp,
+static int relay_listen(struct relay *relay, const union socket_address *address, bool is_tcp,
                         uint16_t guest_port)
 {
     const int type = is_tcp ? SOCK_STREAM : SOCK_DGRAM;
@@ -354,12 +319,12 @@ static int relay_listen_at_range(struct relay *relay, const struct published_por
     const struct port_forward *ports = &range->ports;
     for (unsigned port = ports->first; port <= ports->last; port++) {
         const uint16_t guest_port = (uint16_t)(port - ports->first + ports->guest_first);
-        const union relay_address v4 = {.v4 = {.sin_family = AF_INET,
-                                               .sin_port = htons((uint16_t)port),
-                                               .sin_addr.s_addr = htonl(range->address)}};
-        const union relay_address v6 = {.v6 = {.sin6_family = AF_INET6,
-                                               .sin6_port = htons((uint16_t)port),
-                                               .sin6_addr = IN6ADDR_LOOPBACK_INIT}};
+        const union socket_address v4 = {.ipv4 = {.sin_family = AF_INET,
+                                                  .sin_port = htons((uint16_t)port),
+                                                  .sin_addr.s_addr = htonl(range->address)}};
+        const union socket_address v6 = {.ipv6 = {.sin6_family = AF_INET6,
+                                                  .sin6_port = htons((uint16_t)port),
+                                                  .sin6_addr = IN6ADDR_LOOPBACK_INIT}};
         int r = relay_listen(relay, &v4, range->is_tcp, guest_port);
         // "localhost" often means ::1 first, so another program there would get the guest's
         // clients. Other errors mean that the host has no IPv6.

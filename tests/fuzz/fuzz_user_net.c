@@ -67,7 +67,7 @@ static struct user_relay *relay;
 static struct user_stream guest;
 static int peers[PEERS]; // the other ends of the relay's sockets
 static unsigned peer_count;
-static union user_address published;
+static union socket_address published;
 
 // The guest's connections, with the numbers that the engine has sent last. Clients use the last
 // one.
@@ -94,8 +94,8 @@ static void keep_peer(int fd)
     peers[peer_count++ % PEERS] = fd;
 }
 
-int __wrap_user_socket_connect(const union user_address *to, int protocol, uint16_t own_port);
-int __wrap_user_socket_connect(const union user_address *to, int protocol, uint16_t own_port)
+int __wrap_user_socket_connect(const union socket_address *to, int protocol, uint16_t own_port);
+int __wrap_user_socket_connect(const union socket_address *to, int protocol, uint16_t own_port)
 {
     uint8_t address[NET_ADDRESS_SIZE];
     int ends[2];

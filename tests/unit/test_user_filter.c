@@ -264,8 +264,8 @@ void __wrap_user_dns_ask(struct user_relay *r, const struct user_ends *ends, con
     outcome = TO_RESOLVER;
 }
 
-int __wrap_user_socket_connect(const union user_address *to, int protocol, uint16_t own_port);
-int __wrap_user_socket_connect(const union user_address *to, int protocol, uint16_t own_port)
+int __wrap_user_socket_connect(const union socket_address *to, int protocol, uint16_t own_port);
+int __wrap_user_socket_connect(const union socket_address *to, int protocol, uint16_t own_port)
 {
     outcome = TO_SOCKET;
     return -EPERM;

@@ -19,9 +19,9 @@ static struct user_link other;
 
 static unsigned datagrams_sent; // from this host
 
-int __real_user_socket_connect(const union user_address *to, int protocol, uint16_t own_port);
-int __wrap_user_socket_connect(const union user_address *to, int protocol, uint16_t own_port);
-int __wrap_user_socket_connect(const union user_address *to, int protocol, uint16_t own_port)
+int __real_user_socket_connect(const union socket_address *to, int protocol, uint16_t own_port);
+int __wrap_user_socket_connect(const union socket_address *to, int protocol, uint16_t own_port);
+int __wrap_user_socket_connect(const union socket_address *to, int protocol, uint16_t own_port)
 {
     datagrams_sent += protocol == IPPROTO_UDP;
     return protocol == IPPROTO_UDP ? -EPERM : __real_user_socket_connect(to, protocol, own_port);

@@ -13,29 +13,14 @@
 enum { EVENTS = 32, BURST = 16, BATCH_BYTES = 64 << 10, ICMP_HEADER = 8, UDP_HEADER = 8 };
 enum { UNANSWERED_SECONDS = 2 }; // after which a flow's source address is checked
 
-// Where a datagram for a published port came from, and where it arrived. Compared as bytes.
-struct user_client {
-    int fd; // of the published port
-    union user_address address;
-    union {
-        struct in_pktinfo ipv4;
-        struct in6_pktinfo ipv6;
-    } arrival;
-};
-
 struct user_datagram_flow {
     enum user_datagram_kind { FLOW_UDP, FLOW_PING, FLOW_INCOMING, FLOW_PUBLISHED_PORT } kind;
-    int fd;                    // -1 for FLOW_INCOMING
-    struct user_ends ends;     // a published port has only the guest's port
-    struct user_client client; // only for FLOW_INCOMING
+    int fd;                   // -1 for FLOW_INCOMING
+    struct user_ends ends;    // a published port has only the guest's port
+    struct udp_client client; // only for FLOW_INCOMING
     uint32_t used_at;
     uint32_t check_at; // of the source address; 0 while the last datagram was an answer
     struct user_datagram_flow *next, *next_by_client;
-};
-
-union user_control {
-    struct cmsghdr header;
-    char bytes[CMSG_SPACE(sizeof(struct in6_pktinfo))];
 };
 
 // ---- the table ----
@@ -175,26 +160,6 @@ void user_datagrams_publish(struct user_relay *r, int fd, uint16_t guest_port)
 
 // ---- from the guest ----
 
-// The answer must come from the address to which the client has sent.
-static void user_datagrams_answer_client(struct user_client *client, const uint8_t *payload,
-                                         size_t length)
-{
-    const bool is_ipv4 = client->address.any.sa_family == AF_INET;
-    const size_t size = is_ipv4 ? sizeof(client->arrival.ipv4) : sizeof(client->arrival.ipv6);
-    union user_control control = {.bytes = {0}};
-    control.header.cmsg_len = CMSG_LEN(size);
-    control.header.cmsg_level = is_ipv4 ? IPPROTO_IP : IPPROTO_IPV6;
-    control.header.cmsg_type = is_ipv4 ? IP_PKTINFO : IPV6_PKTINFO;
-    memcpy(control.bytes + CMSG_LEN(0), &client->arrival, size);
-    const struct msghdr message = {.msg_name = &client->address,
-                                   .msg_namelen = user_address_size(&client->address),
-                                   .msg_iov = &(struct iovec){(void *)(uintptr_t)payload, length},
-                                   .msg_iovlen = 1,
-                                   .msg_control = &control,
-                                   .msg_controllen = CMSG_SPACE(size)};
-    sendmsg(client->fd, &message, MSG_DONTWAIT);
-}
-
 static void user_datagrams_report(struct user_relay *r, const struct user_ends *ends, int code)
 {
     uint8_t frame[USER_FRAME_SMALL];
@@ -206,14 +171,14 @@ static void user_datagrams_report(struct user_relay *r, const struct user_ends *
 // guest that keeps sending would keep such a dead flow forever.
 static bool user_datagrams_is_stale(struct user_relay *r, struct user_datagram_flow *flow)
 {
-    union user_address own[2] = {0};
+    union socket_address own[2] = {0};
     uint8_t addresses[2][NET_ADDRESS_SIZE];
     if (!flow->check_at)
         flow->check_at = r->now + UNANSWERED_SECONDS;
     if (r->now < flow->check_at)
         return false;
     flow->check_at = r->now + UNANSWERED_SECONDS;
-    const union user_address to = user_address_make(flow->ends.remote, flow->ends.remote_port);
+    const union socket_address to = user_address_make(flow->ends.remote, flow->ends.remote_port);
     auto_close int fresh = user_socket_connect(&to, IPPROTO_UDP, 0);
     for (int i = 0; i < 2; i++) {
         if (getsockname(i ? fresh : flow->fd, &own[i].any, &(socklen_t){sizeof(own[i])}) != 0)
@@ -233,7 +198,7 @@ bool user_datagrams_send(struct user_relay *r, const struct user_frame *f, const
         f->is_ping ? NULL : user_datagrams_find(&r->datagrams, &f->ends, FLOW_INCOMING);
     if (flow) {
         flow->used_at = r->now;
-        user_datagrams_answer_client(&flow->client, payload, length);
+        udp_client_reply(&flow->client, payload, length);
         return true;
     }
     if (!user_relay_may_reach(r, f->ends.remote) ||
@@ -247,7 +212,7 @@ bool user_datagrams_send(struct user_relay *r, const struct user_frame *f, const
     }
     int code = 0;
     if (!flow && may_open) {
-        const union user_address to = user_address_make(f->ends.remote, f->ends.remote_port);
+        const union socket_address to = user_address_make(f->ends.remote, f->ends.remote_port);
         const int fd = user_port_share_connect(r, &to, f->is_ping ? IPPROTO_ICMP : IPPROTO_UDP);
         code = fd < 0 ? -fd : 0;
         flow = fd < 0 ? NULL : user_datagrams_add(r, kind, fd, &f->ends);
@@ -283,25 +248,9 @@ static bool user_datagrams_receive_answer(struct user_relay *r, struct user_data
     return true;
 }
 
-static void user_datagrams_read_arrival(struct user_client *client, const struct msghdr *message)
-{
-    const struct cmsghdr *header = CMSG_FIRSTHDR(message);
-    if (header && header->cmsg_len <= CMSG_LEN(sizeof(client->arrival)))
-        memcpy(&client->arrival, CMSG_DATA(header), header->cmsg_len - CMSG_LEN(0));
-    // The routing table chooses the interface for answers, and the source after a multicast.
-    if (client->address.any.sa_family == AF_INET) {
-        client->arrival.ipv4.ipi_ifindex = 0;
-        return;
-    }
-    if (IN6_IS_ADDR_MULTICAST(&client->arrival.ipv6.ipi6_addr))
-        client->arrival.ipv6.ipi6_addr = in6addr_any;
-    if (!IN6_IS_ADDR_LINKLOCAL(&client->arrival.ipv6.ipi6_addr))
-        client->arrival.ipv6.ipi6_ifindex = 0;
-}
-
 // Returns the client's flow, which may be new, or NULL without memory.
 static struct user_datagram_flow *
-user_datagrams_admit(struct user_relay *r, const struct user_client *client, uint16_t guest_port)
+user_datagrams_admit(struct user_relay *r, const struct udp_client *client, uint16_t guest_port)
 {
     struct user_datagrams *d = &r->datagrams;
     struct user_datagram_flow **bucket =
@@ -329,17 +278,8 @@ user_datagrams_admit(struct user_relay *r, const struct user_client *client, uin
 static bool user_datagrams_receive_request(struct user_relay *r, struct user_datagram_flow *port)
 {
     uint8_t payload[UINT16_MAX];
-    union user_control control;
-    struct user_client client;
-    memset(&client, 0, sizeof(client));
-    client.fd = port->fd;
-    struct msghdr message = {.msg_name = &client.address,
-                             .msg_namelen = sizeof(client.address),
-                             .msg_iov = &(struct iovec){payload, sizeof(payload)},
-                             .msg_iovlen = 1,
-                             .msg_control = &control,
-                             .msg_controllen = sizeof(control)};
-    const ssize_t n = recvmsg(port->fd, &message, MSG_DONTWAIT);
+    struct udp_client client;
+    const ssize_t n = udp_client_receive(&client, port->fd, payload, sizeof(payload));
     if (n < 0)
         return false;
     // The kernel lets these forged sources pass. With ::ffff:127.0.0.1, a stranger would look
@@ -348,7 +288,6 @@ static bool user_datagrams_receive_request(struct user_relay *r, struct user_dat
     if (client.address.any.sa_family == AF_INET6 &&
         (IN6_IS_ADDR_V4MAPPED(source) || IN6_IS_ADDR_UNSPECIFIED(source)))
         return true;
-    user_datagrams_read_arrival(&client, &message);
     struct user_datagram_flow *flow = user_datagrams_admit(r, &client, port->ends.guest_port);
     if (flow) {
         flow->used_at = r->now;

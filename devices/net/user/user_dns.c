@@ -33,7 +33,7 @@ struct user_query {
     uint8_t message[PREFIX + QUERY_LIMIT];
     unsigned server_count, asked;
     struct {
-        union user_address address;
+        union socket_address address;
         int fd; // -1 once the server has failed
         bool has_query;
     } servers[SERVERS];
@@ -67,7 +67,7 @@ static bool user_dns_is_query(const uint8_t *message, size_t length)
     return type != IXFR && type != AXFR;
 }
 
-static bool user_dns_parse_server(const char *text, union user_address *server)
+static bool user_dns_parse_server(const char *text, union socket_address *server)
 {
     struct resolved found;
     if (!resolve_host(text, "53", RESOLVE_NUMERIC, &found))

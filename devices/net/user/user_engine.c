@@ -88,7 +88,7 @@ struct user_engine {
 
     // The client that libslirp is accepting.
     int client;
-    union user_address client_address;
+    union socket_address client_address;
 
     unsigned answer_count;
     struct user_saved_frame answers[NEIGHBOUR_ANSWERS]; // for libslirp, which isn't reentrant
@@ -199,7 +199,7 @@ static int user_engine_hand_over(struct user_engine *e)
 static void user_engine_give_address(const struct user_engine *e, const long arguments[3])
 {
     socklen_t *size = (socklen_t *)arguments[2]; // NOLINT(performance-no-int-to-ptr)
-    *size = MIN(*size, user_address_size(&e->client_address));
+    *size = MIN(*size, socket_address_size(&e->client_address));
     memcpy((void *)arguments[1], &e->client_address, *size); // NOLINT(performance-no-int-to-ptr)
 }
 
@@ -413,7 +413,7 @@ static void user_engine_write_rest(struct user_engine *e, int fd)
 static void user_engine_deliver(struct user_engine *e, int fd)
 {
     struct user_connection *c = &e->connections[fd];
-    union user_address peer;
+    union socket_address peer;
     int queued = 0;
     if (c->rest.length)
         user_engine_write_rest(e, fd);
@@ -654,8 +654,8 @@ static void user_engine_repeat_syn(struct user_engine *e, struct user_connection
 // listener for one turn, whose accept() returns that client.
 static void user_engine_offer(struct user_engine *e, int client, const struct user_ends *ends)
 {
-    const union user_address guest = user_address_make(ends->guest, ends->guest_port);
-    const socklen_t size = user_address_size(&guest);
+    const union socket_address guest = user_address_make(ends->guest, ends->guest_port);
+    const socklen_t size = socket_address_size(&guest);
     e->client = client;
     e->client_address = user_address_make(ends->remote, ends->remote_port);
     struct user_connection *c = user_engine_open(e, client, ends);

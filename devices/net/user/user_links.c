@@ -341,7 +341,7 @@ static bool user_links_is_detour(struct user_links *links, const struct user_rou
 static void user_links_invite(struct user_relay *r, int listener)
 {
     struct user_links *links = &r->links;
-    union user_address own = {0};
+    union socket_address own = {0};
     socklen_t size = sizeof(own);
     uint8_t contents[INVITE_SIZE];
     if (getsockname(listener, &own.any, &size) != 0 ||
@@ -362,7 +362,7 @@ static void user_links_invite(struct user_relay *r, int listener)
 // Another host chooses the address. So the relay only connects where the guest could have.
 static void user_links_follow_invitation(struct user_relay *r, const uint8_t *contents)
 {
-    const union user_address to =
+    const union socket_address to =
         user_address_make(contents, bytes_get_u16(contents + NET_ADDRESS_SIZE));
     if (user_links_find(&r->links, USER_LINK_DIRECT) || !user_relay_may_reach(r, contents))
         return;

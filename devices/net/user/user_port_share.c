@@ -78,7 +78,7 @@ static uint16_t user_port_share_pick(struct user_port_share *share)
 }
 
 // connect() fails with EADDRNOTAVAIL both if the port is taken and if IPv6 has no source address.
-static bool user_host_has_source_address(const union user_address *to)
+static bool user_host_has_source_address(const union socket_address *to)
 {
     auto_close int probe = user_socket_connect(to, IPPROTO_UDP, 0);
     return probe != -EADDRNOTAVAIL;
@@ -95,7 +95,7 @@ static bool user_host_conntrack_is_nearly_full(void)
     return limit && strtoul(count, NULL, 10) > limit;
 }
 
-int user_port_share_connect(struct user_relay *r, const union user_address *to, int protocol)
+int user_port_share_connect(struct user_relay *r, const union socket_address *to, int protocol)
 {
     struct user_port_share *share = &r->port_share;
     if (r->now >= share->check_at) {

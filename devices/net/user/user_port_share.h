@@ -24,4 +24,4 @@ struct user_relay;
 
 // Like user_socket_connect(), but from an unpredictable port of the guest's share. If it finds no
 // free port, or has to protect the host's conntrack table, it logs that and returns -ECONNREFUSED.
-int user_port_share_connect(struct user_relay *relay, const union user_address *to, int protocol);
+int user_port_share_connect(struct user_relay *relay, const union socket_address *to, int protocol);

@@ -14,7 +14,7 @@
 enum { ATTEMPT_SECONDS = 75 }; // as long as libslirp waits for the guest's answer
 
 struct user_ends user_ports_show_client(const struct user_relay *r,
-                                        const union user_address *client, uint16_t guest_port,
+                                        const union socket_address *client, uint16_t guest_port,
                                         bool is_second)
 {
     struct user_ends ends = {.guest_port = guest_port};
@@ -82,7 +82,7 @@ static int user_ports_remove_attempt(struct user_ports *p, struct user_attempt *
     return fd;
 }
 
-static void user_ports_add_attempt(struct user_relay *r, int fd, const union user_address *client,
+static void user_ports_add_attempt(struct user_relay *r, int fd, const union socket_address *client,
                                    const struct user_ends *ends)
 {
     struct user_ports *p = &r->ports;
@@ -114,7 +114,7 @@ static int user_ports_take_refused(struct user_relay *r, struct user_ends *ends)
 
 int user_ports_accept(struct user_relay *r, struct user_ends *ends)
 {
-    union user_address client = {0};
+    union socket_address client = {0};
     socklen_t size = sizeof(client);
     struct epoll_event event;
     int fd = user_ports_take_refused(r, ends);

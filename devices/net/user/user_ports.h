@@ -12,7 +12,7 @@ enum { USER_PORTS_ATTEMPTS = 256 };
 struct user_attempt {
     int fd;                // a copy of the client's socket
     struct user_ends ends; // of the first offer
-    union user_address client;
+    union socket_address client;
     uint32_t deadline;
     bool is_refused;
 };
@@ -43,7 +43,7 @@ void user_ports_clear(struct user_ports *ports);
 // How the guest sees a client of a published TCP or UDP port. A client keeps its address and IP
 // version where that is possible. With `is_second`, it gets the other version.
 struct user_ends user_ports_show_client(const struct user_relay *relay,
-                                        const union user_address *client, uint16_t guest_port,
+                                        const union socket_address *client, uint16_t guest_port,
                                         bool is_second);
 // The next port to try for a client that would look like another one.
 static inline uint16_t user_ports_next(uint16_t port)

@@ -339,7 +339,7 @@ void user_relay_from_former_host(struct user_relay *r, uint64_t origin, uint8_t 
 // Returns the socket, or -errno.
 static int user_relay_connect(struct user_relay *r, const struct user_ends *ends)
 {
-    const union user_address to = user_address_make(ends->remote, ends->remote_port);
+    const union socket_address to = user_address_make(ends->remote, ends->remote_port);
     // A machine that has left can't open connections here, so its engine can't either.
     if (r->machine.fd < 0 || !user_relay_may_connect(r, ends))
         return -ECONNREFUSED;

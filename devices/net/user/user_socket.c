@@ -7,9 +7,9 @@
 
 enum { LOCAL_PORT_RANGE = 51 }; // IP_LOCAL_PORT_RANGE, since Linux 6.3
 
-union user_address user_address_make(const uint8_t address[NET_ADDRESS_SIZE], uint16_t port)
+union socket_address user_address_make(const uint8_t address[NET_ADDRESS_SIZE], uint16_t port)
 {
-    union user_address made = {.ipv6 = {.sin6_family = AF_INET6, .sin6_port = htons(port)}};
+    union socket_address made = {.ipv6 = {.sin6_family = AF_INET6, .sin6_port = htons(port)}};
     if (net_address_is_ipv4(address)) {
         made.ipv4.sin_family = AF_INET;
         memcpy(&made.ipv4.sin_addr, address + 12, sizeof(made.ipv4.sin_addr));
@@ -19,18 +19,13 @@ union user_address user_address_make(const uint8_t address[NET_ADDRESS_SIZE], ui
     return made;
 }
 
-uint16_t user_address_read(const union user_address *from, uint8_t address[NET_ADDRESS_SIZE])
+uint16_t user_address_read(const union socket_address *from, uint8_t address[NET_ADDRESS_SIZE])
 {
     if (from->any.sa_family == AF_INET)
         net_address_map((const uint8_t *)&from->ipv4.sin_addr, address);
     else
         memcpy(address, &from->ipv6.sin6_addr, NET_ADDRESS_SIZE);
     return ntohs(from->ipv4.sin_port); // same place for IPv6
-}
-
-socklen_t user_address_size(const union user_address *address)
-{
-    return address->any.sa_family == AF_INET ? sizeof(address->ipv4) : sizeof(address->ipv6);
 }
 
 void user_socket_prepare_tcp(int fd)
@@ -45,14 +40,14 @@ void user_socket_prepare_tcp(int fd)
 }
 
 // Returns 0 or -errno.
-static int user_socket_start(int fd, const union user_address *to, bool is_tcp, uint16_t port)
+static int user_socket_start(int fd, const union socket_address *to, bool is_tcp, uint16_t port)
 {
-    const union user_address from = {
+    const union socket_address from = {
         .ipv6 = {.sin6_family = to->any.sa_family, .sin6_port = htons(port)}};
     // TCP connections share their port with those to other destinations, and with a host service
     // that starts later. Datagram sockets must not, or they could receive each other's responses.
     setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){is_tcp}, sizeof(int));
-    if (port && bind(fd, &from.any, user_address_size(&from)) != 0) {
+    if (port && bind(fd, &from.any, socket_address_size(&from)) != 0) {
         // bind() conflicts with the host's own connections to any destination, even in TIME_WAIT.
         // connect() can share their port if it chooses it, so offer it a range of only that port.
         const int error = errno;
@@ -60,13 +55,13 @@ static int user_socket_start(int fd, const union user_address *to, bool is_tcp, 
         if (!is_tcp || setsockopt(fd, IPPROTO_IP, LOCAL_PORT_RANGE, &range, sizeof(range)) != 0)
             return -error;
     }
-    if (connect(fd, &to->any, user_address_size(to)) != 0 && errno != EINPROGRESS)
+    if (connect(fd, &to->any, socket_address_size(to)) != 0 && errno != EINPROGRESS)
         return -errno;
     // Between bind() and connect(), the socket accepted datagrams from anyone.
     return !is_tcp && recv(fd, &(char){0}, 1, 0) >= 0 ? -EADDRINUSE : 0;
 }
 
-int user_socket_connect(const union user_address *to, int protocol, uint16_t port)
+int user_socket_connect(const union socket_address *to, int protocol, uint16_t port)
 {
     const int type = protocol == IPPROTO_TCP ? SOCK_STREAM : SOCK_DGRAM;
     if (protocol == IPPROTO_ICMP && to->any.sa_family == AF_INET6)
