@@ -70,7 +70,7 @@ def bench(request):
     parameters = plan.read_parameters(request)
     baseline = plan.read_baseline(request, parameters)
     planned = plan.make(request, parameters, directory)
-    inputs.refuse_compared_storage(planned)
+    inputs.refuse_compared_storage(request["ferry"], planned)
     check_needs(request, True, directory)
     experiment = Experiment(request, planned, Path(request.get("resolved-out") or Path.cwd() / directory))
     try:

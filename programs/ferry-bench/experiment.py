@@ -53,7 +53,7 @@ class Experiment:
         self.templates = [self.machines.template_name(each, plan["warmup"]) for each in plan["combinations"]]
         if request["overwrite"] or "plan" not in self.state:
             self.begin()
-        elif changes := inputs.changes_since(self.state, plan):
+        elif changes := inputs.changes_since(self.request["ferry"], self.state, plan):
             raise UsageError(f"cannot resume the benchmark in '{directory}': {', '.join(changes)} changed since the earlier runs. "
                              "Use a different --out, or pass --overwrite to start over")
         elif self.state["finished_runs"] >= request["runs"] and not self.is_new_report():
@@ -122,7 +122,7 @@ class Experiment:
         schedule = list(interleave(range(len(self.templates)), self.request["runs"]))
         pending = [turn for turn in schedule if not (self.folder_of(*turn) / "run.json").exists()]
         self.make_templates(sorted({index for _, index in pending}))
-        self.save_state(plan=self.plan, inputs=inputs.fingerprints(self.plan, self.state["id"]))
+        self.save_state(plan=self.plan, inputs=inputs.fingerprints(self.request["ferry"], self.plan, self.state["id"]))
         durations = {}
         for position, (number, index) in enumerate(pending):
             show_progress(f"run {len(schedule) - len(pending) + position + 1} of {len(schedule)}"
@@ -150,7 +150,7 @@ class Experiment:
             own = next(filter(None, map(results.read_report, folders)), {})
             report = report or own
             combinations.append({**combination, **self.state["templates"][self.templates[index]], "machine": own.get("machine"),
-                                 "disks": inputs.describe_disks(combination, own.get("machine") or {}),
+                                 "disks": inputs.describe_disks(self.request["ferry"], combination, own.get("machine") or {}),
                                  "runs": [json.loads(read_text(folder / "run.json")) for folder in folders]})
         title = shlex.join(self.request.get("command", [])) or " vs ".join(self.request["arguments"][1:])
         return results.analyse({**self.plan, "kind": "results", "format": results.FORMAT, "combinations": combinations,

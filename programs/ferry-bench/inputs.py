@@ -24,11 +24,17 @@ def values_of(combination, key, option):
 
 # ---- disks ----
 
-def named_disks(combination):
-    """(path, options) of each --disk. A comma in a path is written twice."""
-    for text in values_of(combination, "machine_options", "disk"):
-        path, *options = (part.replace(",,", ",") for part in re.findall(r"(?:[^,]|,,)+", text) or [""])
-        yield re.sub("^(path|file)=", "", path), options
+@functools.cache
+def parse_disk(ferry, text):
+    parsed = subprocess.run([ferry, "bench", "--parse-disk", text], capture_output=True, text=True, check=False)
+    if parsed.returncode:
+        raise UsageError(f"--disk: {parsed.stderr.strip().removeprefix('ferry bench: ')}")
+    return json.loads(parsed.stdout)
+
+
+def named_disks(ferry, combination):
+    """The configuration of each --disk, as `ferry inspect` would print it. `ferry` is the program's path."""
+    return [parse_disk(ferry, text) for text in values_of(combination, "machine_options", "disk")]
 
 
 @functools.cache
@@ -46,13 +52,9 @@ def storage_of(path):
     return "{source} ({fstype} at {target})".format_map(json.loads(found.stdout)["filesystems"][-1])
 
 
-def is_qcow2(path, options):
-    return "format=qcow2" in options or (path.endswith(".qcow2") and "format=raw" not in options)
-
-
-def refuse_compared_storage(plan):
+def refuse_compared_storage(ferry, plan):
     """Each run writes to a raw copy of the disk, in the data directory. So parameters can't compare places or formats."""
-    kinds = [[(storage_of(path), is_qcow2(path, options)) for path, options in named_disks(combination) if "ro" not in options]
+    kinds = [[(storage_of(disk["path"]), disk.get("format")) for disk in named_disks(ferry, combination) if not disk["read_only"]]
              for combination in plan["combinations"]]
     for position in range(max(map(len, kinds))):
         if len({each[position] for each in kinds if position < len(each)}) > 1:
@@ -61,9 +63,9 @@ def refuse_compared_storage(plan):
                              "benchmark for each location (set with FERRY_DATA_DIR), then use `ferry bench compare`")
 
 
-def describe_disks(combination, machine):
+def describe_disks(ferry, combination, machine):
     """The disks that the runs have really used. `machine` is the description in a run's report, or {}."""
-    named = [path for path, options in named_disks(combination) if "ro" not in options]
+    named = [disk["path"] for disk in named_disks(ferry, combination) if not disk["read_only"]]
     disks = [{"id": disk["id"], "cache": disk["cache"], "read_only": disk.get("read_only", False), "storage": storage_of(disk["path"]),
               "is_served": bool(SERVED.match(disk["path"])) or disk.get("format") == "qcow2"}
              for disk in machine.get("disks", []) if not disk["path"].endswith("/seed.iso")]
@@ -75,7 +77,7 @@ def describe_disks(combination, machine):
 
 # ---- a benchmark that continues ----
 
-def fingerprints(plan, salt):
+def fingerprints(ferry, plan, salt):
     """{what: fingerprint}. Take them after the templates' boots, which may write to the disks."""
     found = {}
     for combination in plan["combinations"]:
@@ -83,7 +85,7 @@ def fingerprints(plan, salt):
             if "=" not in name and f"the value of --env {name}" not in found:
                 value = os.fsencode(repr(os.environ.get(name)))
                 found[f"the value of --env {name}"] = hashlib.pbkdf2_hmac("sha256", value, f"{salt} {name}".encode(), HASH_ROUNDS).hex()
-        for path, _ in named_disks(combination):
+        for path in (disk["path"] for disk in named_disks(ferry, combination)):
             if os.path.isfile(path):
                 found[f"the disk '{path}'"] = [os.stat(path).st_size, os.stat(path).st_mtime_ns]
     return found
@@ -93,7 +95,7 @@ def differing_keys(old, new):
     return [key for key in {**old, **new} if old.get(key) != new.get(key)]
 
 
-def changes_since(state, plan):
+def changes_since(ferry, state, plan):
     """Names all in which the plan and its inputs differ from those of the earlier runs."""
     earlier = state["plan"]
     keys = [key for key in differing_keys(earlier, plan) if key not in ("combinations", "digests")]
@@ -103,4 +105,4 @@ def changes_since(state, plan):
         keys += [key for pair in zip(earlier["combinations"], plan["combinations"]) for key in differing_keys(*pair)]
     changes = [PLAN_NAMES.get(key, f"the {key.replace('_', ' ')}") for key in dict.fromkeys(keys)]
     return changes or [*(f"the file '{name}'" for name in differing_keys(earlier["digests"], plan["digests"])),
-                       *differing_keys(state.get("inputs", {}), fingerprints(plan, state["id"]))]
+                       *differing_keys(state.get("inputs", {}), fingerprints(ferry, plan, state["id"]))]

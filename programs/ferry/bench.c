@@ -15,6 +15,8 @@
 #include "base/text/text_list.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
+#include "programs/ferry/text/output.h"
+#include "vmm/config/machine_config.h"
 
 // The distribution's interpreter. FERRY_PYTHON names another one.
 #define BENCH_PYTHON "/usr/bin/python3"
@@ -294,6 +296,19 @@ static int bench_execute(const struct subcommand *command, const struct bench_op
         err, errno, "cannot run %s (Debian: apt-get install python3 gnuplot-nox jq)", python);
 }
 
+// ferry-bench runs `ferry bench --parse-disk VALUE` for each --disk, once it has expanded the
+// parameters. Prints the disk's JSON configuration.
+static int bench_parse_disk(const struct subcommand *command, const char *text)
+{
+    auto_config struct machine_config config = {0};
+    struct error err = {0};
+    if (machine_config_add_disk(&config, text, &err) != 0)
+        return command_fail(command, &err);
+    json_auto_t *disk = disk_config_to_json(&config.disks[0]);
+    output_json(disk);
+    return STATUS_OK;
+}
+
 static const struct subcommand bench_compare;
 
 static int bench_main(const struct subcommand *command, int argc, char **argv)
@@ -301,6 +316,8 @@ static int bench_main(const struct subcommand *command, int argc, char **argv)
     const bool compares = command->options == compare_options;
     if (!compares && argc > 1 && strcmp(argv[1], "compare") == 0)
         return command_execute(&bench_compare, argc - 1, argv + 1);
+    if (argc == 3 && strcmp(argv[1], "--parse-disk") == 0)
+        return bench_parse_disk(command, argv[2]);
     json_auto_t *request = json_object();
     struct bench_options o = {.request = request, .runs = 10};
     struct error err = {0};

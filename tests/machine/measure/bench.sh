@@ -95,6 +95,7 @@ other=$(mktemp -d /dev/shm/ferry-test.XXXXXX)
 at_exit "rm -rf $other"
 says "a parameter can't compare storage of writable disks" 2 "*cannot compare storage*" \
     bench -L place "$other,$work" --disk '{place}/data.raw,size=1M' -- true
+says "an invalid disk is a usage error" 2 "*--disk: invalid option 'bogus'*" bench --disk data.raw,bogus -- true
 says "a disk on other storage gets a warning" 0 "*used a copy of '$other/data.raw' on *instead of *tmpfs*" \
     bench --out disks -r 1 --disk "$other/data.raw,size=1M" -L disk-cache unsafe,none -- true
 check "the runs have the cache mode, and with none no base" has disks/results.json \
