@@ -356,8 +356,10 @@ int api_blame_caller(struct api_call *call, int r)
 
 int api_refuse_host(struct api_call *call, const char *name)
 {
-    return error_refuse(&call->err, "not-found", ENOENT,
-                        "host '%s' not found. To list hosts, run: ferry cluster hosts", name);
+    return error_refuse(
+        &call->err, "not-found", ENOENT,
+        "host '%s' not found, or it's only a witness. To list hosts, run: ferry cluster hosts",
+        name);
 }
 
 int api_check_revision(struct api_call *call, const struct machine_entry *entry)

@@ -34,9 +34,10 @@ bool block_overlay_has_map(const char *path);
 int block_overlay_check(const char *path, uint64_t size, struct error *err);
 // Returns -EINVAL with the message for an overlay that was named without its base.
 int block_overlay_refuse_alone(const char *path, struct error *err);
-// Writes the map of a new disk of `size` bytes, whose base is open as `base_fd`, and makes both
-// durable. `base` is the base's path, or NULL if the image has all of the base, which then isn't
-// flushed. `mark` is the ID in the image's mark, or NULL. 0 or -errno.
+// Writes the map of a new disk of `size` bytes, whose base is open as `base_fd`, and makes it
+// durable, along with a base that is a regular file. `base` is the base's path, or NULL if the
+// image has all of the base, which then isn't flushed. `mark` is the ID in the image's mark, or
+// NULL. Returns 0 or -errno.
 int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const char *base,
                              const struct uuid *mark, struct error *err);
 // Makes qemu-img refuse an image that it would take for a whole raw disk: writes a qcow2 header

@@ -39,6 +39,8 @@ glib_log_handler *g_log_set_default_handler(glib_log_handler *handler, void *opa
     X(slirp_pollfds_poll)                                                                          \
     X(slirp_remove_hostxfwd)
 
+// libslirp 4.9 deprecates slirp_pollfds_fill(), but older versions don't have its replacement.
+#pragma GCC diagnostic ignored "-Wdeprecated-declarations"
 static struct {
     SLIRP_FUNCTIONS(LIBRARY_MEMBER)
 } library;

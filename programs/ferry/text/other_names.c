@@ -51,6 +51,7 @@ const struct other_name removed_commands[] = {
     {"disk prune", "use `ferry prune disks`"},
     {"image prune", "use `ferry prune images`"},
     {"net ports", "use `ferry set NAME --net net0,open=RULE`"},
+    {"serve-disks", "move the served disks to a directory pool (see the release notes)"},
     {"store", "use `ferry cluster store`"},
     {"template ls", "use `ferry disk ls`"},
     {"template prune", "use `ferry prune templates`"},
