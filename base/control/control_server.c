@@ -331,7 +331,7 @@ static void request_dispatch(struct control_request *request, const char *method
         return;
     }
     if (connection->service->observe)
-        connection->service->observe(connection->service->opaque, method);
+        connection->service->observe(connection->service->opaque, method, params);
     for (const struct control_service *s = connection->service; s; s = s->more) {
         for (const struct control_method *m = s->methods; m && m->name; m++) {
             if (strcmp(m->name, method) == 0) {

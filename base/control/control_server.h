@@ -52,7 +52,7 @@ struct control_service {
     void *opaque;
     const struct control_service *more; // list of further methods and features; NULL for none
     // Of the first service: learns of each call before its method does. May be NULL.
-    void (*observe)(void *opaque, const char *method);
+    void (*observe)(void *opaque, const char *method, const json_t *params);
     // Handles the methods that aren't in `methods`, like control_method.call. Returns false if it
     // doesn't know the method. May be NULL.
     bool (*dispatch)(void *opaque, const char *method, struct control_request *request,

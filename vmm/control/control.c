@@ -466,11 +466,14 @@ static void control_memory_read(void *opaque, struct control_request *request, j
 
 // Counts the calls that may change the guest. The cache of booted images takes only a machine
 // without them. A new method counts unless it is listed here.
-static void control_count_touch(void *opaque, const char *method)
+static void control_count_touch(void *opaque, const char *method, const json_t *params)
 {
-    static const char harmless[] = "query inspect stats memory.read screenshot pause resume";
+    static const char harmless[] =
+        "query inspect stats memory.read screenshot pause resume migrate.status device.list";
+    static const char harmless_without_params[] = "balloon cpu ports";
     struct control *control = opaque;
-    if (!text_list_has(harmless, ' ', method) && strncmp(method, "snapshot", 8) != 0)
+    if (!text_list_has(harmless, ' ', method) && strncmp(method, "snapshot", 8) != 0 &&
+        (json_object_size(params) || !text_list_has(harmless_without_params, ' ', method)))
         control->touches++;
 }
 

@@ -62,6 +62,15 @@ ferry exec touched touch go
 check "a machine that another command has touched runs its command" wait $!
 says "but isn't cached" 0 "*failed to cache*another command accessed 'touched'*" cat "$work/errors"
 says "so there is no new template" 0 5 templates length
+job --rm --name watched --balloon --setup ': >watched; until [ -e seen ]; do sleep 0.05; done' true 2>"$work/errors" &
+await test -e "$guest_home/watched"
+for command in ps "ps --all" "info watched" "inspect watched" "port watched" "stats watched" "why watched" "logs watched" "disk ls"; do
+    # shellcheck disable=SC2086 # several arguments
+    ferry $command >/dev/null 2>&1
+done
+touch "$guest_home/seen"
+check "a machine that other commands only look at runs its command" wait $!
+check "and is cached" not grep "failed to cache" "$work/errors"
 says "the script gets the variables" 0 "one" job --rm -e N=one --setup 'echo $N >n' cat n
 says "so other values repeat it" 0 "two" job --rm -e N=two --setup 'echo $N >n' cat n
 
