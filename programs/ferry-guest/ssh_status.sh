@@ -4,9 +4,11 @@
 BOOTING=3
 BOOTED=4
 FAULT=5 # the output explains why logins fail
+NO_SERVER=6 # none is installed, and nothing will install one
 exec 2>/dev/null
 
 is_listening() { grep -Eq ':0016 0+:0000 0A ' /proc/net/tcp /proc/net/tcp6; }
+has_program() { command -v "$1" >/dev/null; }
 sshd_setting() { sshd -T | sed -n "s/^$1 //p"; }
 # `cloud-init clean` leaves a dangling link.
 cloud_init_is_done() { [ -e /run/cloud-init/result.json ] || [ -L /run/cloud-init/result.json ]; }
@@ -26,6 +28,8 @@ fault() {
 
 check_server() {
     ! is_listening || return 0
+    [ -d /run/systemd/system ] || [ -d /run/cloud-init ] || has_program sshd || has_program dropbear || has_program cloud-init ||
+        exit $NO_SERVER
     # An unrelated service can keep systemd in the state "starting" indefinitely.
     [ "$stage" = $BOOTED ] || cloud_init_is_done || return 0
     ports=$(sshd_setting port)

@@ -303,15 +303,8 @@ static int exec_run_command(const struct subcommand *command, struct exec_option
                                o->files.outputs.count || o->kill;
     if (!needs_program && !json_is_true(program) && (!program || json_field_flag(summary, "agent")))
         return exec_by_agent(command, o, arguments);
-    if (strcmp(json_field_text(summary, "state"), "paused") != 0)
+    if (guest_access_refuse_paused(summary, arguments[0], err) == 0)
         return exec_by_program(command, o, arguments);
-    if (json_field_flag(summary, "guest_panicked"))
-        error_set(err, EBUSY,
-                  "'%s' is paused because its kernel panicked. To see why, run: ferry logs %s",
-                  arguments[0], arguments[0]);
-    else
-        error_set(err, EBUSY, "'%s' is paused. To resume it, run: ferry resume %s", arguments[0],
-                  arguments[0]);
     return command_session_fail(command, NULL, err);
 }
 

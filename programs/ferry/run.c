@@ -654,7 +654,12 @@ static int run_check_not_running(const struct run_options *o, struct error *err)
         return r;
     const bool is_running = runtime_dir_may_run(&dir, o->config.name);
     runtime_dir_close(&dir);
-    return is_running ? saved_machine_refuse_name(o->common.runtime_dir, o->config.name, err) : 0;
+    if (!is_running)
+        return 0;
+    return error_set(err, EEXIST,
+                     "machine '%s' already exists and is running. Choose a different --name, or "
+                     "stop and remove that machine first",
+                     o->config.name);
 }
 
 static int run_create_only(struct run_options *o)

@@ -109,6 +109,9 @@ static int ssh_find_args(const struct subcommand *command, struct ssh_options *o
                          struct ssh_args *args, struct error *err)
 {
     int r = machine_access_find(command, &o->common, name, NEED_GUEST, err);
+    json_auto_t *summary = r ? NULL : guest_access_query(&o->common, name);
+    if (!r)
+        r = guest_access_refuse_paused(summary, name, err);
     if (!r && o->identity)
         r = ssh_args_choose_key(args, o->identity, err);
     if (r)
@@ -284,6 +287,10 @@ static int cp_by_program(const struct ssh_options *o, const char *name, const ch
         r = copy_helper_copy(&helper, access.client, &copy, err);
     if (r && !o->user && err->code == EREMOTEIO && strstr(err->message, strerror(EACCES)))
         error_append(err, "To copy as root, use 'root@%s:' with an absolute path", name);
+    else if (r && !o->user && err->code == EREMOTEIO && *path != '/' &&
+             strstr(err->message, strerror(ENOENT)))
+        error_append(err, "Relative paths start in the login user's home directory, whereas `ferry "
+                          "exec` runs in root's");
     copy_helper_close(&helper);
     guest_access_close(&access);
     return r == -EINTR ? stop_signals_status() : r;

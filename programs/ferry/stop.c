@@ -357,7 +357,9 @@ static int stop_run(const struct subcommand *command, void *values, struct error
 {
     struct stop_options *o = values;
     if (o->at_shutdown == (*o->vm.common.arguments != NULL))
-        return options_usage_error(command, "specify either machine names or --at-shutdown");
+        return options_usage_error(command, o->at_shutdown
+                                                ? "--at-shutdown doesn't take machine names"
+                                                : "missing machine name");
     if (o->at_shutdown &&
         options_check_form(command, o->vm.common.given, "with --at-shutdown",
                            "at-shutdown wait timeout format runtime-dir") != OPTIONS_GO)

@@ -20,6 +20,10 @@ timed() {
     test_read_clock
     echo "# the $1 command took $((test_now - begin)) s"
 }
+says "a machine with a NIC needn't have an SSH server" 0 "*'plain' has no SSH server*ferry exec -it plain sh*" \
+    ferry run small -d --name plain -p 8080:80 --kernel build/linux/vmlinuz --initrd "$work/initrd" --memory 128M --disk-size 8M \
+    --append "quiet ferry.mode=cmd64=$script"
+ferry rm --force plain 2>/dev/null
 timed first
 passing || finish
 says "the boot is cached" 0 1 sh -c 'ferry disk ls --format json | jq "map(.template // empty) | unique | length"'

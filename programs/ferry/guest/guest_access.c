@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <sys/socket.h>
 
+#include "base/json_fields.h"
 #include "host/machines/running_machine.h"
 #include "programs/ferry/guest/stop_signals.h"
 
@@ -87,6 +88,18 @@ json_t *guest_access_query(const struct common_options *common, const char *name
     machine_link_call(&link, "query", NULL, &summary, &ignored);
     machine_link_close(&link);
     return summary;
+}
+
+int guest_access_refuse_paused(const json_t *summary, const char *name, struct error *err)
+{
+    if (strcmp(json_field_text(summary, "state"), "paused") != 0)
+        return 0;
+    if (json_field_flag(summary, "guest_panicked"))
+        return error_set(
+            err, EBUSY,
+            "'%s' is paused because its kernel panicked. To see why, run: ferry logs %s", name,
+            name);
+    return error_set(err, EBUSY, "'%s' is paused. To resume it, run: ferry resume %s", name, name);
 }
 
 int guest_access_read_shares(const struct common_options *common, const char *name,

@@ -28,6 +28,8 @@ int guest_access_confine(const struct common_options *common, unsigned calls, st
 void guest_access_close(struct guest_access *access);
 // Returns the machine's answer to "query" as a new object, or NULL.
 json_t *guest_access_query(const struct common_options *common, const char *name);
+// Fails with -EBUSY if that answer, which may be NULL, shows that the guest is paused.
+int guest_access_refuse_paused(const json_t *summary, const char *name, struct error *err);
 // Fills `config`, which the caller frees, with at least the machine's shared folders. They come
 // from this host's records. Returns 0 or -errno with a message.
 int guest_access_read_shares(const struct common_options *common, const char *name,

@@ -13,7 +13,8 @@
 
 FILE_SYMBOL("login_check_script", "programs/ferry-guest/ssh_status.sh");
 extern const char login_check_script[];
-enum { SCRIPT_BOOTING = 3, SCRIPT_BOOTED = 4, SCRIPT_FAULT = 5 }; // its exit statuses
+// Its exit statuses.
+enum { SCRIPT_BOOTING = 3, SCRIPT_BOOTED = 4, SCRIPT_FAULT = 5, SCRIPT_NO_SERVER = 6 };
 
 enum {
     PROGRAM_MS = 2000, // cloud-init starts ferry-guest long before the SSH server
@@ -45,6 +46,10 @@ int login_check_poll_server(struct login_check *check, struct error *err)
     if (clock_monotonic_ns() - check->asked_ns < ASK_INTERVAL_S * NSEC_PER_SEC)
         return 0;
     const struct guest_script_result result = login_check_ask(check, "check_server", NULL);
+    if (result.status == SCRIPT_NO_SERVER)
+        return error_set(err, ENOPKG,
+                         "'%s' has no SSH server. For a shell, run: ferry exec -it %s sh",
+                         check->name, check->name);
     // A single report isn't enough, because sshd may be restarting, or port 22 may be redirected.
     if (result.status == SCRIPT_FAULT && check->was_missing)
         return error_set(err, ECONNREFUSED, "cannot log in to '%s': %.250s", check->name,
@@ -153,9 +158,11 @@ int login_check_in_guest(const struct login_check *check, enum start_phase first
     struct error why = {0}, attempt = {0};
     char user[LOGIN_USER_SIZE];
     const char *name = check->name;
-    const bool has_ssh = ssh_server_is_reachable(check->config);
     int r = login_check_await_greeting(*check, first, &why);
-    if (r && r != -ECONNREFUSED) // cloud-init's errors may explain a missing server
+    const bool has_ssh = r != -ENOPKG && ssh_server_is_reachable(check->config);
+    if (r == -ENOPKG)
+        message_print("note: %s\n", why.message);
+    else if (r && r != -ECONNREFUSED) // cloud-init's errors may explain a missing server
         return error_set(err, -r, "%s", why.message);
     if (!check->config->guest_program || login_read_user(check->directory, user, &why) != 0)
         return 0;

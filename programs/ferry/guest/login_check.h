@@ -23,7 +23,8 @@ struct login_check {
 
 // Call this between attempts to reach the SSH server of a local or cluster machine. It asks the
 // guest every few seconds. Returns 0 to keep waiting, 1 if the guest has booted and listens on port
-// 22, or -ECONNREFUSED with a message if it booted without a server there.
+// 22. Fails with -ECONNREFUSED if it booted without a server there, or -ENOPKG if it has none
+// installed.
 int login_check_poll_server(struct login_check *check, struct error *err);
 // Waits for a local guest's SSH server, or for its console if no network leads to the server, and
 // reads the host key unless it's already pinned. Returns 0 or -errno with a message.

@@ -10,6 +10,7 @@ const struct other_name command_aliases[] = {
 
 const struct other_name command_hints[] = {
     {"build", "set up a machine, then save it as an image with `ferry commit NAME IMAGE`"},
+    {"completion", "ferry's package and `make install` already install shell completion"},
     {"container prune", "use `ferry rm --all`"},
     {"container", "omit this word, as in `ferry ps` or `ferry stop NAME`"},
     {"destroy", "use `ferry kill NAME` to power a machine off, or `ferry rm NAME` to delete it"},

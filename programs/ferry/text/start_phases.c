@@ -352,7 +352,7 @@ int start_phases_show(const struct runtime_dir *dir, const char *name, enum star
     v.console = start_phases_open_console(dir, name);
     v.at = start_phases_find_boot(dir, name);
     int r = start_phases_follow(&v, err);
-    if (!r || r == -ECONNREFUSED)
+    if (!r || r == -ECONNREFUSED || r == -ENOPKG)
         status_line_erase(&v.line);
     cleanup_close(&v.ssh);
     cleanup_close(&v.console);

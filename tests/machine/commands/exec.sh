@@ -71,6 +71,7 @@ says "two sources can't have the same name" 1 "*would overwrite*" ferry cp first
 says "even with trailing slashes" 1 "*would overwrite*" ferry cp tree/sub/ back/sub/ web:
 says "a missing source fails the copy" 1 "*cannot copy 'absent': No such*" ferry cp several absent web:
 check "before anything is copied" ferry exec web test ! -e several -a ! -e absent
+says "a missing relative path gets an explanation" 1 "*No such file*login user's home*" ferry cp web:absent .
 says "a file goes to standard output" 0 "root:*" ferry cp web:/etc/passwd /dev/stdout
 says "but not to a terminal" 1 "*control sequences*ferry exec*" script -qec "ferry cp web:/etc/passwd /dev/stdout" /dev/null
 echo earlier >log
@@ -96,4 +97,6 @@ says "a snapshot freezes without QEMU's agent" 0 "*" ferry snapshot web one --fr
 check "through the program, which has thawed" sh -c 'test -e "$1" && flock -n "$1" true' - "$work"/guests/*/run/ferry-guest.freeze
 ferry pause web >/dev/null
 says "a paused machine is refused" 125 "*is paused*" ferry exec web true
+says "by ssh too" 1 "*is paused*ferry resume web" ferry ssh web true
+says "and by cp" 1 "*is paused*ferry resume web" ferry cp first web:
 finish
