@@ -17,6 +17,7 @@
 #include "host/machines/tuning.h"
 #include "host/networks/network_check.h"
 #include "vmm/boot/firmware_files.h"
+#include "vmm/config/nic_changes.h"
 #include "vmm/cpu/cpu_host.h"
 #include "vmm/cpu/cpu_model.h"
 #include "vmm/host_memory.h"
@@ -122,6 +123,8 @@ static int preview_open_nic(const struct preview *p, unsigned index, const struc
     if (p->request->incoming_files.login)
         trial.login_port = login_find_port(&p->request->grants->devices);
     tried.queues = nic->queues;
+    if (p->request->offline)
+        tried.forwards = NULL;
     const int r = trial_open_nic(&trial, index, &tried, fds, &facts, err);
     if (!r)
         trial_close_nic(fds);
@@ -424,6 +427,41 @@ static int preview_check_tuning(struct preview *p, struct error *err)
     return tuning_check_host(&p->source, NULL, err);
 }
 
+static void preview_note_failing_start(const struct preview *p, const char *id, struct error *why)
+{
+    error_prefix(
+        why, "the next start on the destination will fail because of the pending change to %s", id);
+    incoming_check_append(p->notes, why);
+}
+
+// Pending changes don't prevent the migration, but would keep the machine down after a reboot.
+static void preview_try_pending(const struct preview *p, const struct machine_config *next)
+{
+    struct error why = {0};
+    for (unsigned i = 0; i < machine_config_nic_count(next); i++) {
+        const struct net_config *later = &next->nets[i];
+        const struct net_config *now =
+            machine_config_find_net(&p->description.config, later->number);
+        struct machine_trial trial = p->trial;
+        struct net_facts facts;
+        int fds[MACHINE_NET_QUEUES_LIMIT];
+        if (now && net_config_same_connection(now, later))
+            continue;
+        trial.login_port = login_find_port(next);
+        const int r = trial_open_nic(&trial, i, later, fds, &facts, &why);
+        if (!r)
+            trial_close_nic(fds);
+        else if (r < 0)
+            preview_note_failing_start(p, NET_ID(later->number), &why);
+    }
+    for (unsigned i = 0; i < next->share_count; i++) {
+        if (access(next->shares[i].path, F_OK) == 0)
+            continue;
+        error_set_errno(&why, errno, "cannot share '%s'", next->shares[i].path);
+        preview_note_failing_start(p, "its shared folders", &why);
+    }
+}
+
 // Completes the configuration as the receiver will.
 static int preview_complete(struct preview *p, struct error *err)
 {
@@ -448,7 +486,10 @@ static int preview_complete(struct preview *p, struct error *err)
     preview_note_forwarding(p);
     preview_note_addresses(p);
     preview_note_mtus(p);
-    return next_start_merge(&next, config, request->requested, request->next_start, err);
+    r = next_start_merge(&next, config, request->requested, request->next_start, err);
+    if (!r)
+        preview_try_pending(p, &next);
+    return r;
 }
 
 static int preview_run(struct preview *p, const json_t *config_json, const json_t *preview,

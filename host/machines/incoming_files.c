@@ -855,7 +855,7 @@ int incoming_files_create_disks(struct incoming_files *incoming, struct migratio
 }
 
 int incoming_files_open(const struct incoming_files *incoming, const struct machine_config *config,
-                        const char *machine_path, bool own_images, struct machine_files *files,
+                        const struct machine_opening *how, struct machine_files *files,
                         struct error *err)
 {
     struct machine_config present = *config;
@@ -865,9 +865,7 @@ int incoming_files_open(const struct incoming_files *incoming, const struct mach
     for (size_t i = 0; i < config->disk_count; i++)
         present.disks[i].path = (char *)incoming_disks_path(&incoming->disks, config, (unsigned)i,
                                                             paths + i * PATH_MAX);
-    const struct machine_opening how = {.machine_path = machine_path,
-                                        .without_images = !own_images};
-    return machine_files_open(files, &present, &how, err);
+    return machine_files_open(files, &present, how, err);
 }
 
 bool incoming_files_replaces_disks(const struct incoming_files *incoming)

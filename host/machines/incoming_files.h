@@ -13,6 +13,8 @@
 #include "vmm/grants.h"
 #include "vmm/machine_lease.h"
 
+struct machine_opening;
+
 struct incoming_files {
     bool may_bring_disks;    // false: only disks in `grants` or with the source's probe lock
     bool may_use_images;     // use local images and old disk copies, which the source can then read
@@ -61,10 +63,9 @@ int incoming_files_check_disks(const struct incoming_files *incoming,
 // is left.
 int incoming_files_create_disks(struct incoming_files *incoming, struct migration_target *target,
                                 const char *runtime_dir, struct error *err);
-// Like machine_files_open_incoming(), for new disks that may not have their final paths yet.
-// With `own_images`, the kernel and the firmware are files of this host, too.
+// Like machine_files_open(), for new disks that may not have their final paths yet.
 int incoming_files_open(const struct incoming_files *incoming, const struct machine_config *config,
-                        const char *machine_path, bool own_images, struct machine_files *files,
+                        const struct machine_opening *how, struct machine_files *files,
                         struct error *err);
 // Whether a migration within a cluster has to copy this read-only file. Another cluster must not
 // add files outside its machine's directory. Both arguments may be NULL.

@@ -411,9 +411,12 @@ static int open_devices(struct machine_files *files, struct machine_config *conf
     int r = how->trial ? trial_check_distinct(config, err) : 0;
     if (!r)
         r = open_disks(files, config, how, err);
+    struct machine_config taken = *config; // borrows the strings
+    for (unsigned i = 0; i < taken.net_count && how->without_ports; i++)
+        taken.nets[i].forwards = NULL;
     for (unsigned i = 0; i < config->net_count && !r; i++)
         r = how->trial ? try_nic(files, config, i, how->trial, err)
-                       : take_nic(files, config, i, how, err);
+                       : take_nic(files, &taken, i, how, err);
     if (!r && config->vsock.socket)
         r = open_vsock(files, config->vsock.socket, how->trial, err);
     if (r)

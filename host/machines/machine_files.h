@@ -34,6 +34,7 @@ struct machine_opening {
     bool locks;
     bool at_once;        // the host's ports must be free now
     bool without_images; // the kernel, the initrd or the firmware come with the machine's state
+    bool without_ports;  // the guest won't run, and other machines may be using its ports
     // Take nothing (machine_trial.h). Devices that can't be tried are removed from the
     // configuration.
     struct machine_trial *trial;

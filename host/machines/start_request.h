@@ -61,7 +61,8 @@ struct start_request {
     // The guest doesn't run: the machine is paused from its start, migrates, and exits. Set on both
     // source and target.
     bool offline;
-    int record; // the migration record from saved_migration_open(); 0: the process opens it
+    bool never_started; // with `offline`, on the target: the restart policy doesn't apply yet
+    int record;         // the migration record from saved_migration_open(); 0: the process opens it
     // An inheritable socket to the process that writes --report, or 0. The machine sends its name
     // at its start. At its end, it waits for an error message, which is empty after a success.
     int observer;

@@ -372,6 +372,8 @@ int migration_request_build(struct migration_request *q, struct error *err)
         json_object_set_new(q->details, "image", json_string(image));
     if (*image_name_find(q->runtime_dir, &q->config, image_name))
         json_object_set_new(q->details, "image_name", json_string(image_name));
+    if (saved_migration_read(q->runtime_dir, q->name) == SAVED_CREATED)
+        json_object_set_new(q->details, "never_started", json_true());
     json_object_set_new(q->details, "login", login_export(directory));
     json_object_set_new(q->details, "removed_snapshots",
                         snapshot_transfer_list_removed(SNAPSHOTS_OF(q->runtime_dir, q->name)));

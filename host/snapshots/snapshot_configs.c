@@ -77,10 +77,10 @@ static int describe_new_disk(const struct snapshot_source *source, struct disk_c
                     machine_config_find_path(&source->present, path)));
     if (r)
         return r;
-    json_array_append_new(notes,
-                          json_sprintf("not overwriting '%s', which is no longer attached as a "
-                                       "writable disk. Restoring disk%u to '%s' instead",
-                                       disk->path, disk->number, path));
+    json_array_append_new(
+        notes, json_sprintf("disk%u is no longer attached as a writable disk, so it's being "
+                            "restored to a new file, '%s'. Its former file isn't overwritten",
+                            disk->number, path));
     free(disk->base);
     disk->base = NULL;
     disk_config_make_raw(disk);

@@ -288,11 +288,13 @@ static int enter_sandbox(struct process *p, struct error *err)
 // Opens the local files and networks that an incoming machine is allowed to use.
 static int open_granted(struct process *p, struct error *err)
 {
-    const struct machine_opening how = {.without_images = true, .trial = p->request->trial};
-    if (how.trial)
-        return machine_files_open(&p->files, p->config, &how, err);
-    return incoming_files_open(&p->incoming_files, p->config, p->runtime.path,
-                               p->request->own_images, &p->files, err);
+    const struct machine_opening trial = {.without_images = true, .trial = p->request->trial};
+    if (trial.trial)
+        return machine_files_open(&p->files, p->config, &trial, err);
+    const struct machine_opening how = {.machine_path = p->runtime.path,
+                                        .without_images = !p->request->own_images,
+                                        .without_ports = p->request->offline};
+    return incoming_files_open(&p->incoming_files, p->config, &how, &p->files, err);
 }
 
 static int start_supervisor(struct process *p, unsigned new_disks, struct error *err)
@@ -584,6 +586,7 @@ int machine_creation_machine(struct process *p, struct error *err)
     const struct machine_opening how = {.machine_path = p->runtime.path,
                                         .locks = !start_request_is_managed(p->request),
                                         .at_once = true,
+                                        .without_ports = p->request->offline,
                                         .trial = trial};
     r = machine_files_open(&p->files, p->config, &how, err);
     if (r)

@@ -251,8 +251,10 @@ static int on_incoming_runs(void *opaque, struct error *err)
 static void process_record_arrival(uv_timer_t *timer)
 {
     const struct process *p = timer->data;
-    machine_saving_try_record(&p->saving, p->saving.is_offline ? MIGRATION_EVENT_ARRIVED_OFFLINE
-                                                               : MIGRATION_EVENT_GUEST_STARTED);
+    const enum migration_event offline =
+        p->request->never_started ? MIGRATION_EVENT_CREATED : MIGRATION_EVENT_ARRIVED_OFFLINE;
+    machine_saving_try_record(&p->saving,
+                              p->saving.is_offline ? offline : MIGRATION_EVENT_GUEST_STARTED);
 }
 
 // Defers the record to the loop's next turn, so that the source doesn't wait for the sync.

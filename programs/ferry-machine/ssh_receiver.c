@@ -138,6 +138,7 @@ static int ssh_receiver_apply_request(struct receiver *receiver, struct ssh_rece
     receiver->login = json_object_get(request, "login");
     receiver->removed_snapshots = json_object_get(request, "removed_snapshots");
     receiver->has_migrate_options = json_object_get(request, "devices") != NULL;
+    start->never_started = json_field_flag(request, "never_started");
     start->origin = receiver->is_for_peer ? ORIGIN_PEER : ORIGIN_SSH;
     start->requested = config_json ? &o->configs.requested : NULL;
     start->next_start = config_json && next_start ? &o->configs.next_start : NULL;

@@ -12,6 +12,19 @@ says "it can't migrate to its own host" 1 "*are the same host" move web a --name
 receive a other
 says "nor to a receiver there" 1 "*are the same host*" move web "$place"
 
+# ---- what matters at the next start ----
+mkdir "$work/folder" && ip tuntap add absent0 mode tap
+require "a machine has pending changes" eval 'run later idle --net user && ferry set later --share "$work/folder" --net net0=tap=absent0'
+rmdir "$work/folder" && ip link delete absent0
+says "the plan warns that they won't work on the target" 0 "*next start*will fail*absent0*will fail*cannot share*" move later b --dry-run
+ferry rm --force later
+
+require "a new machine shares its port with a running one" eval '
+    ferry create "$GUEST" --memory 32M --name spare --restart always -p 8080:80 && run active idle -p 8080:80'
+check "it migrates offline regardless" ferry migrate spare b --offline
+says "and its restart policy still waits for the first start" 0 "" at b ferry start --at-boot
+ferry rm --force active spare && at b ferry rm --force spare
+
 # ---- signals ----
 for signal in TERM HUP; do
     setsid env --default-signal ferry migrate web b --disks copy --bandwidth 4K >"$work/said" 2>&1 &
