@@ -84,9 +84,10 @@ static json_t *preparation_describe_replica(const struct local_machines *machine
     const struct owner_record *owner = &entry->owner;
     json_t *job =
         replica_describe_job(entry, task->config_text, task->new_disks, machines->facts, err);
-    json_object_update_new(job, json_pack("{s:I, s:I, s:s}", "epoch", (json_int_t)owner->epoch,
+    json_object_update_new(job, json_pack("{s:I, s:I, s:s, s:s}", "epoch", (json_int_t)owner->epoch,
                                           "least_epoch", (json_int_t)replica_least_epoch(owner),
-                                          "runtime_dir", machines->dir.path));
+                                          "runtime_dir", machines->dir.path, "removed_snapshots",
+                                          entry->machine.removed_snapshots));
     return job;
 }
 

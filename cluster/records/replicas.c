@@ -252,15 +252,20 @@ struct verdict replica_verdict(const struct record_view *view, const struct mach
 // ---- jobs ----
 
 // Adds the local read-only files of the configuration `text` to the job: their paths to `files`,
-// and their names to `contents`. Skips those that are among the `replicated` disks.
+// and their names to `contents`. Skips those that are among the `replicated` disks. The job's
+// configuration, `replicated`, also receives the rules that confine these paths.
 static int replica_list_files(const struct machine_entry *entry, const char *text,
-                              const struct machine_config *replicated, const json_t *facts,
-                              json_t *files, json_t *contents, struct error *err)
+                              struct machine_config *replicated, const json_t *facts, json_t *files,
+                              json_t *contents, struct error *err)
 {
     auto_spec struct machine_spec named = {0}, spec = {0};
     if (machine_spec_parse(&named, text, err) ||
         path_policy_describe(facts, entry->machine.path_policy, text, entry->uuid, &spec, err))
         return -err->code;
+    replicated->path_rules = replicated->path_rules ?: json_object();
+    if (spec.config.path_rules &&
+        json_object_update_missing(replicated->path_rules, spec.config.path_rules) != 0)
+        return error_set(err, ENOMEM, "out of memory");
     const char *names[MACHINE_DISKS_LIMIT + 2] = {named.config.kernel, named.config.initrd};
     const char *paths[MACHINE_DISKS_LIMIT + 2] = {spec.config.kernel, spec.config.initrd};
     for (unsigned i = 0; i < spec.config.disk_count; i++) {
@@ -297,7 +302,7 @@ json_t *replica_describe_job(const struct machine_entry *entry, const char *text
     if (machine_spec_parse(&named, text, err) ||
         path_policy_describe(facts, entry->machine.path_policy, text, entry->uuid, &spec, err))
         return NULL;
-    const struct machine_config *config = &spec.config;
+    struct machine_config *config = &spec.config;
     const char *next = entry->machine.next; // a failover may apply the pending changes
     if (replica_list_files(entry, text, config, facts, files, contents, err) ||
         (next && replica_list_files(entry, next, config, facts, files, contents, err)))

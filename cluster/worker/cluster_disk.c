@@ -313,6 +313,8 @@ int cluster_disk_make(json_t *request, cluster_image_source *source, struct erro
         r = storage_markers_check(&p.config, markers, err);
     if (!r && replica)
         r = replica_files_promote(replica, &replica_ms, err);
+    if (!r && replica)
+        cluster_snapshots_apply_removals(&p.config, json_field_text(replica, "removed_snapshots"));
     if (!r && p.copy) // first, or the volumes of restored disks would be created empty
         r = cluster_disk_make_copy(&p, err);
     if (!r)

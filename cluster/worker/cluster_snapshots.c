@@ -736,16 +736,31 @@ bool cluster_snapshots_need_copy(const struct machine_config *config, unsigned n
     return false;
 }
 
+// Returns a new array with the IDs of a space-separated list.
+static json_t *cluster_snapshots_parse_ids(const char *list)
+{
+    json_t *ids = json_array();
+    char *end;
+    for (json_int_t id; (id = strtoll(list, &end, 10)) > 0; list = end)
+        json_array_append_new(ids, json_integer(id));
+    return ids;
+}
+
 void cluster_snapshots_receive(int socket, const struct machine_config *config, uint64_t limit,
                                const char *removed)
 {
     struct snapshot_dir location;
-    json_auto_t *ids = json_array();
-    char *end;
-    for (json_int_t id; (id = strtoll(removed, &end, 10)) > 0; removed = end)
-        json_array_append_new(ids, json_integer(id));
+    json_auto_t *ids = cluster_snapshots_parse_ids(removed);
     if (snapshot_dir_find(&location, config, config->name, NULL) == 0)
         snapshot_receive_serve(socket, &location.home, config, limit, ids);
+}
+
+void cluster_snapshots_apply_removals(const struct machine_config *config, const char *removed)
+{
+    struct snapshot_dir location;
+    json_auto_t *ids = cluster_snapshots_parse_ids(removed);
+    if (snapshot_dir_find(&location, config, config->name, NULL) == 0)
+        snapshot_receive_removals(&location.home, ids);
 }
 
 // ---- restoring ----

@@ -53,6 +53,9 @@ bool cluster_snapshots_need_copy(const struct machine_config *config, unsigned n
 // the IDs of removed snapshots, as in the machine's record.
 void cluster_snapshots_receive(int socket, const struct machine_config *config, uint64_t limit,
                                const char *removed);
+// Before a start from a replica: removes those snapshots from the copies that this host has kept
+// since the machine was last here.
+void cluster_snapshots_apply_removals(const struct machine_config *config, const char *removed);
 
 // ---- restoring ----
 // The machine's record requests a restore with NAME@EPOCH, where EPOCH is that of the machine's

@@ -113,16 +113,23 @@ static int receive_give_name(struct snapshot_receiver *s, const char *from, cons
 
 // ---- the directory ----
 
-// Removes this host's copies of the snapshots in s->removed. Errors are ignored: a copy that
-// remains is renamed later by receive_set_aside().
-static void receive_apply_removals(const struct snapshot_receiver *s)
+// Removes this host's copies of the snapshots in `removed`. Errors are ignored: a copy that remains
+// is renamed later by receive_set_aside().
+static void receive_apply_removals(int snapshots, const json_t *removed)
 {
-    json_auto_t *records = receive_read_records(s->snapshots);
+    json_auto_t *records = receive_read_records(snapshots);
     const char *name;
     const json_t *record;
     json_object_foreach (records, name, record)
-        if (json_list_has_value(s->removed, transfer_id_of(record)))
-            snapshot_tree_remove(s->snapshots, name);
+        if (json_list_has_value(removed, transfer_id_of(record)))
+            snapshot_tree_remove(snapshots, name);
+}
+
+void snapshot_receive_removals(const struct snapshot_home *home, const json_t *removed)
+{
+    auto_close int snapshots = snapshots_open(home, false, &(struct error){0});
+    if (snapshots >= 0 && flock(snapshots, LOCK_EX | LOCK_NB) == 0)
+        receive_apply_removals(snapshots, removed);
 }
 
 static int receive_lock(struct snapshot_receiver *s)
@@ -131,7 +138,7 @@ static int receive_lock(struct snapshot_receiver *s)
     int r = s->snapshots < 0 ? s->snapshots : receive_relink(s->snapshots);
     if (r)
         return s->snapshots < 0 ? r : error_set_errno(&s->link.err, -r, "cannot rename a snapshot");
-    receive_apply_removals(s);
+    receive_apply_removals(s->snapshots, s->removed);
     // Complete pending removals first, because a removed snapshot may arrive again.
     r = snapshot_tree_merge(s->snapshots, &s->link.err);
     s->layers = r ? r : snapshot_tree_lock(s->snapshots, LOCK_SH, &s->link.err);

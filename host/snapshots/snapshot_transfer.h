@@ -46,3 +46,6 @@ bool snapshot_transfer_has_sent_all(const struct snapshot_home *home);
 // unless it is negative. Returns 0, or -errno with a message: -EPERM if a snapshot has stayed
 // behind.
 int snapshot_transfer_lock_sent(const struct snapshot_home *home, int *lock, struct error *err);
+// For a machine that arrives without a migration: removes this host's copies of the snapshots whose
+// IDs are in `removed`, as a migration would. It doesn't merge their layers, and ignores errors.
+void snapshot_receive_removals(const struct snapshot_home *home, const json_t *removed);

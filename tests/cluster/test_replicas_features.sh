@@ -68,8 +68,10 @@ require "the receiver's ferryd returns" await hosts_alive 3 # including the witn
 
 # ---- a failover keeps the backups going ----
 await replica_is db current h1
+require "a snapshot that the replica's host still has is removed" eval 'ls -d "$work"/ssd1/*.ferry-*/snapshots/s8 && on 3 snapshot rm db s8'
 power_off 2
 require "the machine fails over" await runs_on db h1
+check "without getting that snapshot back" eval 'on 3 snapshot ls db >"$work/listed" && grep s7 "$work/listed" && ! grep s8 "$work/listed"'
 check "and can still be backed up" backs_up
 host_boot 2
 await replica_is db current h2
@@ -128,5 +130,22 @@ invariant "with the image's contents" cmp -n 2M "$work/raw" "$work"/ssd2/web-*/d
 quiet on 3 set web --replica off
 host_boot 1
 check "the old disk is reported even without a new replica" await status_warns "disk rm --host h1 ssd:web-.*/disk.lost" 3
+
+# ---- files that an operator may not read ----
+require "another replicated machine runs" create_writer cold "" --replica h2
+on 1 cluster client-certificate otto --out "$work/otto" >/dev/null
+echo secret >"$work/secret" && ln "$work/secret" "$work/ssd1/linked"
+quiet hub env FERRY_CLUSTER="$work/otto" "$ferry" set cold --initrd ssd:linked 2>/dev/null
+check "a pending file that an operator may not read stops the replication" await eval 'on 1 cluster status | grep "linked.*not permitted"'
+invariant "and isn't copied" test ! -e "$work/ssd2/linked"
+rm "$work/secret"
+require "the replica recovers once the file has no other name" await replica_is cold current h2
+
+# ---- a stopped machine whose host is lost has both a backup and a replica ----
+require "a stopped machine has both" eval 'on 1 backup cold --to "$work/nas" --password-file "$work/password" && is_exact cold h2'
+power_off 1
+check "ferry why recommends the replica" await eval 'on 2 why cold | grep "ferry start cold --from-replica"'
+await quiet on 2 cluster declare-dead h1 --yes
+says "and a restore doesn't discard it" 1 "*replica on host 'h2' is up to date*" on 2 vm backup restore cold --from "$work/nas" --password-file "$work/password"
 invariant "no machine ran twice" check_traces
 finish

@@ -15,6 +15,7 @@
 #include "cluster/api/record_rules.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/pending_cleanup.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/tombstones.h"
 #include "cluster/records/whereabouts.h"
 #include "host/backups/backup.h"
@@ -145,6 +146,28 @@ static bool restore_is_declared_dead(const struct api_call *call)
     return json_is_true(json_object_get(call->params, "original_is_dead"));
 }
 
+// Replacing a machine discards its replica, which usually has newer data than any backup.
+static int restore_check_replica(const struct restoring *restoring)
+{
+    struct api_call *call = restoring->call;
+    const struct machine_entry *entry = restoring->original;
+    const char *name = restoring->machine.name, *host = entry->owner.replica.host;
+    if (replica_check_reachable(&call->view, entry, NULL) != 0)
+        return 0;
+    if (entry->owner.replica.state != REPLICA_BEHIND)
+        return api_refuse(call, EBUSY,
+                          "cannot restore '%s': its replica on host '%s' is up to date, and would "
+                          "be discarded. To use the replica, run: ferry start %s --from-replica. "
+                          "To restore a copy, pass --name",
+                          name, host, name);
+    json_array_append_new(
+        restoring->notes,
+        json_sprintf(
+            "the replica on host '%s' wasn't used, although it may be newer than the backup",
+            host));
+    return 0;
+}
+
 static int restore_decide_known(struct restoring *restoring)
 {
     struct api_call *call = restoring->call;
@@ -165,6 +188,8 @@ static int restore_decide_known(struct restoring *restoring)
                             "details, run: ferry vm ls --all",
                             name);
     if (restore_may_replace(&call->view, entry)) {
+        if (restore_check_replica(restoring) != 0)
+            return -call->err.code;
         const struct machine_lineage lineage = restore_lineage_of(entry);
         if (backup_shows_successor(restoring->newest, &lineage) && !restore_is_declared_dead(call))
             return api_refuse(
