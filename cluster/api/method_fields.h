@@ -35,7 +35,8 @@ enum { OPTIONAL = true };
 // Parts of `for_tenants` that several methods share.
 #define TENANT_MACHINE                                                                             \
     "name tenant uuid desired state host epoch reason? waits? leaves verdict verdict_reason? "     \
-    "stuck incarnation since_ms cpus memory restart deadline ha restarts keeps_deleted_disk "      \
+    "holder stuck incarnation since_ms cpus memory restart deadline ha restarts "                  \
+    "keeps_deleted_disk "                                                                          \
     "queue_position? pending_cleanup replica* "
 #define TENANT_EVENTS                                                                              \
     "events more event time revision uuid name tenant desired cpus memory migrate_to stage host "  \
@@ -155,6 +156,7 @@ static const struct api_field replica_fields[] = {
         {"epoch", API_INTEGER, "the epoch in its owner record"},                                   \
         {"reason", API_STRING, "why it is in this state, or \"\""},                                \
         {"waits", API_STRING, "what it is waiting for, or \"\""},                                  \
+        {"holder", API_STRING, "the host that has the machine's local disks, or \"\"", OPTIONAL},  \
         {"leaves", API_STRING,                                                                     \
          "the host from which the stopped machine's disks must be migrated, or \"\"", OPTIONAL},   \
         VERDICT_FIELDS(),                                                                          \

@@ -117,8 +117,8 @@ const struct api_method_entry api_methods[] = {
             {"rows", API_STRING,
              "one line per machine, with space-separated fields: UUID (empty unless `wide` or "
              "replicated), "
-             "tenant, name, desired state, state, host, vCPUs, memory in bytes, and what it is "
-             "waiting for or else its reason",
+             "tenant, name, desired state, state, host (or else the holder, in parentheses), "
+             "vCPUs, memory in bytes, and what it is waiting for or else its reason",
              OPTIONAL},
             {"tenant", API_STRING, "the caller's tenant, or \"\""},
             {"revision", API_INTEGER, "the store revision"},

@@ -268,6 +268,8 @@ static void info_print(const json_t *machine, const struct machine_config *now)
     for (i = 0; i < sizeof(lines) / sizeof(lines[0]); i++)
         info_print_line(lines[i][0],
                         info_format_value(json_object_get(machine, lines[i][1]), text));
+    if (!*json_field_text(machine, "host"))
+        info_print_line("Disks on:", json_field_text(machine, "holder"));
     info_print_line("Replica:", json_field_text(json_object_get(machine, "replica"), "summary"));
     info_print_line("Ports:",
                     port_list_format(json_object_get(machine, "ports"), true, text, sizeof(text)));
@@ -339,6 +341,12 @@ static int info_here(const struct runtime_dir *dir, const char *name, void *opaq
     if (!r)
         r = control_client_call(client, "device.list", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &live,
                                 err);
+    // Disabling restarts is the only change of the policy that takes effect immediately.
+    if (is_saved && saved.restart == RESTART_NO) {
+        now.restart = RESTART_NO;
+        now.restart_limit = saved.restart_limit;
+    }
+    json_object_set_new(machine, "restart", json_string(machine_restart_names[now.restart]));
     // The run record doesn't have the changes that were made through the control socket.
     if (!r && machine_client_cpu(dir, client, NULL, &cpu, &(struct error){0}) == 0) {
         now.cpu_time = (struct cpu_settings){0};

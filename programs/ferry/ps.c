@@ -205,6 +205,10 @@ static int ps_visit(const char *name, bool alive, void *opaque)
         summary = json_pack("{s:s, s:s}", "name", name, "state", "restarting");
     if (!summary && o->all)
         summary = describe_dead(o->dir, name);
+    // A cluster machine that has left isn't an old copy: `ferry rm` would delete the machine
+    // itself.
+    if (!alive && location.state == LOCATION_MIGRATED && json_object_get(summary, "cluster_name"))
+        json_decrefp(&summary);
     if (!summary)
         return 0;
     if (!alive)
@@ -468,6 +472,8 @@ const char *ps_format_state(const json_t *machine, char out[PS_STATE_SIZE])
         snprintf(out, PS_STATE_SIZE, "%s (migrating to %s)", state, host);
     else if (strcmp(location, "in-doubt") == 0)
         snprintf(out, PS_STATE_SIZE, "in doubt (may be on %s)", host);
+    else if (strcmp(location, "migrated") == 0 && is_managed)
+        snprintf(out, PS_STATE_SIZE, "elsewhere in the cluster");
     else if (strcmp(location, "migrated") == 0)
         snprintf(out, PS_STATE_SIZE, "migrated to %s", host);
     else if (strcmp(location, "arriving") == 0)

@@ -357,7 +357,16 @@ static int rm_confirm_in_cluster(const struct rm_options *o, const char *name,
     rm_print_cluster_disks(o, name, machine, config, volumes);
     const json_t *names = json_object_get(list, "names");
     rm_print_snapshots(name, names);
-    return can_ask && json_array_size(names) ? rm_ask(err) : 0;
+    // On a host that the machine has left, the user may only mean to delete the old copy.
+    const char *holder = output_text_of(machine, "holder");
+    const bool is_elsewhere =
+        json_array_size(volumes) && *holder && !json_field_flag(machine, "here");
+    if (is_elsewhere)
+        fprintf(stderr,
+                "%s: will delete the machine itself from host '%s'. To delete only old copies of "
+                "its disks, use `ferry prune disks --cluster`\n",
+                name, holder);
+    return can_ask && (is_elsewhere || json_array_size(names)) ? rm_ask(err) : 0;
 }
 
 static int rm_check_cleanup(void *host, const json_t *machine, struct error *err)

@@ -14,7 +14,7 @@ require "a client connects" stream_open first hub 10.77.0.1 8080
 engine=$(engines_on 1)
 check "the machine migrates" on 1 migrate web h2
 invariant "the connection goes on" streams_work first
-shows() { on "$1" ps | grep -q "^web .*migrated.*$2"; }
+shows() { on "$1" ps | grep -q "^web .*elsewhere in the cluster.*$2"; }
 check "the old host shows it" await shows 1 "1 connection, tcp=8080:7"
 require "a client connects to the new host" stream_open second hub 10.77.0.2 8080
 check "the machine returns" on 1 migrate web h1

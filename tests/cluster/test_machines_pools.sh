@@ -22,6 +22,10 @@ volumes() { find "$1" -name "$2-????????" | wc -l; }
 has_volumes() { [ "$(volumes "$1" "$2")" = "$3" ]; }
 
 check "the hosts say how much space their pools have" await shows_space
+require "a stopped machine has a local disk" eval 'create afar near:1M --host h1 && on 1 kill afar'
+removes_from_afar() { echo "$1" | script -qec "'$ferry' rm afar --runtime-dir '$work/run2'" /dev/null; }
+says "another host asks before deleting it" 1 "*the machine itself from host 'h1'*" removes_from_afar n
+check "and does so when told to" removes_from_afar y
 check "a machine with a new disk in a directory" create web data:2M
 check "the disk is there" has_volumes "$work/pool" web 1
 check "it gets another one while it runs" on 1 vm set web --disk data:1M
@@ -114,6 +118,10 @@ says "which fails if a file is in the way" 1 "*'still' is still * on 'h2'*'still
 rm "$(disk_of h1)"
 cp "$work/near2/base" "$work/near1/base"
 check "and succeeds otherwise" offline_to h1
+check "the command says where the machine went" grep "still migrated to h1" "$work/output"
+says "and so does the list" 0 "*still *stopped *stopped *(h1) *" on 1 vm ls
+says "and info" 0 "*Disks on: *h1*" on 2 info still
+says "its previous host doesn't list it as an old copy" 0 "" eval 'on 2 ps --all | sed -n "/^still .*migrated/p"'
 check "the machine is stopped there" ends still h1
 check "its guest hasn't run" test ! -s "$work/run1/$(machine_field still uuid)/console.log"
 cp --reflink=always "$work/raw" "$work/clone" 2>/dev/null || # there the disk shares the blocks of its base

@@ -109,6 +109,7 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
         {"desired", json_string(desired_state_name(machine->desired))},
         {"state", json_string(now)},
         {"host", json_string(host)},
+        {"holder", json_string(owner->holder.host)},
         {"leaves", json_string(host[0] ? "" : own_disks_occupied_host(&waits->call->view, entry))},
         {"incarnation", json_integer(owner->incarnation)},
         {"epoch", json_integer(owner->epoch)},
@@ -193,6 +194,15 @@ static void row_add_field(struct byte_writer *rows, const char *text, char end)
     }
 }
 
+// Returns the machine's host or, in parentheses, the host that has a stopped machine's local disks.
+static const char *row_format_host(const struct owner_record *owner, char out[NAME_LIMIT + 3])
+{
+    if (owner->host[0] && !owner->offline)
+        return owner->host;
+    snprintf(out, NAME_LIMIT + 3, owner->holder.host[0] ? "(%s)" : "%s", owner->holder.host);
+    return out;
+}
+
 // Appends a line with what a table shows of a machine. As JSON objects, thousands of machines take
 // several times as long, here and in the client. Spaces separate the fields: tabs need escapes.
 static void row_add_machine(struct byte_writer *rows, struct waits *waits,
@@ -201,7 +211,7 @@ static void row_add_machine(struct byte_writer *rows, struct waits *waits,
     const struct machine_record *machine = &entry->machine;
     bool deleted = !machine->mod;
     const char *state = deleted ? "deleted" : machine_state_of(&waits->call->view, entry);
-    char text[2 * RECORD_TEXT_SIZE], sizes[48];
+    char text[2 * RECORD_TEXT_SIZE], sizes[48], host[NAME_LIMIT + 3];
     const struct verdict verdict = waits_judge(waits, entry);
     if (deleted)
         deleted_waits_text(&entry->tombstone, text);
@@ -210,7 +220,7 @@ static void row_add_machine(struct byte_writer *rows, struct waits *waits,
     row_add_field(rows, deleted ? entry->tombstone.name : machine->name, ' ');
     row_add_field(rows, deleted ? "deleted" : desired_state_name(machine->desired), ' ');
     row_add_field(rows, state, ' ');
-    row_add_field(rows, deleted || entry->owner.offline ? "" : entry->owner.host, ' ');
+    row_add_field(rows, deleted ? "" : row_format_host(&entry->owner, host), ' ');
     int length = sprintf(sizes, "%u %" PRIu64 " ", machine->cpus, machine->memory);
     byte_writer_bytes(rows, sizes, (size_t)length);
     const char *wait = deleted ? text : waits->text;

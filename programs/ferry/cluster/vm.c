@@ -303,7 +303,9 @@ static int vm_await_migration(const struct vm_options *o, const char *name, cons
                          vm_check_migration, &watch, err);
     } while (r == -ETIMEDOUT && !o->timeout &&
              (o->offline ? vm_copies_offline(o, name) : watch.is_copying));
-    if (!r && o->common.format != OUTPUT_JSON)
+    if (!r && o->common.format != OUTPUT_JSON && o->offline)
+        fprintf(stderr, "%s migrated to %s\n", name, output_text_of(result, "to"));
+    else if (!r && o->common.format != OUTPUT_JSON)
         vm_report_migration(&watch, true);
     if (r == -EIO)
         vm_complete_error(o, name, err);

@@ -13,6 +13,9 @@ edit_saved() { # NAME FILTER
 require "a machine starts" run web idle --cpu-weight 200 --disk "$work/first,size=1M,iops=500" --disk "$work/second,size=2M" \
     --net user,tcp=8080:80,udp=127.0.0.1/5300-5302:53-55
 says "ps shows its ports" 0 "NAME*IMAGE*ADDRESS*PORTS*UPTIME?web *8080->80/tcp, 127.0.0.1:5300-5302->53-55/udp*" ferry ps
+ferry set web --restart always >/dev/null
+check "info shows the restart policy that is in force" has web '.restart == "no" and any(.pending[]; .what == "restart")'
+ferry set web --restart no >/dev/null
 says "port lists them" 0 "80/tcp -> 0.0.0.0:8080*55/udp -> 127.0.0.1:5302" ferry port web
 says "and looks one up" 0 "0.0.0.0:8080" ferry port web 80
 says "even in a range" 0 "127.0.0.1:5301" ferry port web 54/udp
