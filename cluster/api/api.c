@@ -358,7 +358,7 @@ int api_refuse_host(struct api_call *call, const char *name)
 {
     return error_refuse(
         &call->err, "not-found", ENOENT,
-        "host '%s' not found, or it's only a witness. To list hosts, run: ferry cluster hosts",
+        "host '%s' not found (witnesses don't count). To list hosts, run: ferry cluster hosts",
         name);
 }
 

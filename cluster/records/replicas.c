@@ -8,6 +8,7 @@
 #include "cluster/records/own_disks.h"
 #include "cluster/records/path_policy.h"
 #include "cluster/worker/replica/replica_files.h"
+#include "vmm/config/path_rules.h"
 
 void replica_lapse(struct replica_record *replica)
 {
@@ -262,10 +263,11 @@ static int replica_list_files(const struct machine_entry *entry, const char *tex
     if (machine_spec_parse(&named, text, err) ||
         path_policy_describe(facts, entry->machine.path_policy, text, entry->uuid, &spec, err))
         return -err->code;
-    replicated->path_rules = replicated->path_rules ?: json_object();
-    if (spec.config.path_rules &&
-        json_object_update_missing(replicated->path_rules, spec.config.path_rules) != 0)
-        return error_set(err, ENOMEM, "out of memory");
+    const char *ruled;
+    json_t *length;
+    json_object_foreach (spec.config.path_rules, ruled, length)
+        if (path_rules_add(&replicated->path_rules, ruled, (size_t)json_integer_value(length)) != 0)
+            return error_set(err, ENOMEM, "out of memory");
     const char *names[MACHINE_DISKS_LIMIT + 2] = {named.config.kernel, named.config.initrd};
     const char *paths[MACHINE_DISKS_LIMIT + 2] = {spec.config.kernel, spec.config.initrd};
     for (unsigned i = 0; i < spec.config.disk_count; i++) {

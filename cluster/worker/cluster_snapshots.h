@@ -53,8 +53,7 @@ bool cluster_snapshots_need_copy(const struct machine_config *config, unsigned n
 // the IDs of removed snapshots, as in the machine's record.
 void cluster_snapshots_receive(int socket, const struct machine_config *config, uint64_t limit,
                                const char *removed);
-// Before a start from a replica: removes those snapshots from the copies that this host has kept
-// since the machine was last here.
+// Before a start from a replica: deletes this host's leftover copies of the snapshots in `removed`.
 void cluster_snapshots_apply_removals(const struct machine_config *config, const char *removed);
 
 // ---- restoring ----

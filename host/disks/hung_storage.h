@@ -9,6 +9,6 @@
 
 // Whether `path` is on unresponsive storage.
 bool hung_storage_has(const char *path);
-// Whether one of the paths is on unresponsive storage and the other is on a different file system,
-// which proves that they are different files.
+// Whether one of the paths is on unresponsive storage and the other is on a different file system.
+// As with storage that isn't mounted, links and mounts below the hung mount point go unnoticed.
 bool hung_storage_separates(const char *path, const char *other);

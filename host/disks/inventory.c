@@ -504,6 +504,8 @@ static void inventory_settle_states(struct inventory_machine *machine)
     for (size_t i = 0; i < machine->disk_count; i++) {
         struct inventory_disk *disk = &machine->disks[i];
         disk->state = inventory_find_state(machine, disk);
+        if (disk->is_hung && disk->state == DISK_STATE_OLD) // it may have been modified
+            disk->state = DISK_STATE_UNKNOWN;
         if (disk->is_hung)
             continue;
         enum disk_change change = disk->state == DISK_STATE_OLD && !disk->is_missing
@@ -560,8 +562,8 @@ static int inventory_read_machine(struct inventory *inventory, int root, const c
                                           .snapshots = json_array(),
                                           .needs = json_array(),
                                           .has_only_paths = flags & INVENTORY_ONLY_PATHS};
-    machine->skips_hung =
-        !machine->has_only_paths && flags & (INVENTORY_AWAY | INVENTORY_EVERYTHING);
+    machine->skips_hung = !machine->has_only_paths &&
+                          flags & (INVENTORY_SKIP_HUNG | INVENTORY_AWAY | INVENTORY_EVERYTHING);
     outgoing = NULL;
     snprintf(machine->name, sizeof(machine->name), "%s", name);
     if (migration == SAVED_DAMAGED)

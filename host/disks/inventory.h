@@ -65,7 +65,7 @@ struct inventory_machine {
     struct error damage;    // the error from an unreadable file; code 0 if there is none
     bool has_unknown_needs; // the unreadable file is the configuration or a snapshot's record
     bool has_only_paths;    // it was read with INVENTORY_ONLY_PATHS
-    bool skips_hung;        // it was read along with others, which its storage must not block
+    bool skips_hung;        // don't access its disks if their storage is unresponsive
     bool is_unreachable;    // its directory is a link, whose storage may not be mounted
 };
 
@@ -85,12 +85,13 @@ enum inventory_flags {
     // Blocks changes by other processes until inventory_close(). Take this lock last, and don't
     // fork.
     INVENTORY_LOCK = 1,
-    // The next two flags also keep unresponsive storage from blocking: see `is_hung`.
     INVENTORY_AWAY = 2,       // also read the machines that are not on this host
     INVENTORY_EVERYTHING = 4, // read all machines, and their snapshots
     // Doesn't look at the disks' files, whose storage may hang. Only the recorded paths are valid
     // then: those of disks, bases, backing files, mount points and needs.
     INVENTORY_ONLY_PATHS = 8,
+    // Doesn't wait for unresponsive storage (see `is_hung`). Reading other machines implies this.
+    INVENTORY_SKIP_HUNG = 16,
 };
 // Reads the machine `name`, which may be NULL, and those that the flags add. Damaged files of
 // machines are not an error. Close the inventory even after a failure.

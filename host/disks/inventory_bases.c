@@ -54,8 +54,7 @@ static int inventory_check_overlays(const char *root, const char *machine_name, 
 {
     char name[INVENTORY_NAME_SIZE];
     auto_inventory struct inventory inventory = {0};
-    // With INVENTORY_AWAY, that machine's storage can't block the reading.
-    const int r = inventory_open(&inventory, root, machine_name, INVENTORY_AWAY, err);
+    const int r = inventory_open(&inventory, root, machine_name, INVENTORY_SKIP_HUNG, err);
     const struct inventory_machine *machine = inventory_find_machine(&inventory, machine_name);
     if (r || !machine)
         return r;

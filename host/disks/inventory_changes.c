@@ -497,7 +497,9 @@ int inventory_check_removal(const struct inventory *inventory,
                             struct error *err)
 {
     char name[INVENTORY_NAME_SIZE];
-    int r = inventory_check_responsive(machine, err) ?: inventory_check_directory(inventory, machine, err)
+    if (inventory_check_responsive(machine, err) != 0)
+        return -ETIMEDOUT;
+    int r = inventory_check_directory(inventory, machine, err)
                 ?: inventory_check_independent(inventory, machine, err);
     for (size_t i = 0; i < machine->disk_count && !r; i++) {
         const struct inventory_disk *disk = &machine->disks[i];

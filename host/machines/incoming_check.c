@@ -1,11 +1,14 @@
 #include "host/machines/incoming_check.h"
 
+#include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/files/bounded_read.h"
+#include "base/files/confined_path.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "host/machines/forwarding.h"
@@ -447,6 +450,7 @@ static void preview_try_pending(const struct preview *p, const struct machine_co
         int fds[MACHINE_NET_QUEUES_LIMIT];
         if (now && net_config_same_connection(now, later))
             continue;
+        trial.config = next;
         trial.login_port = login_find_port(next);
         const int r = trial_open_nic(&trial, i, later, fds, &facts, &why);
         if (!r)
@@ -455,7 +459,9 @@ static void preview_try_pending(const struct preview *p, const struct machine_co
             preview_note_failing_start(p, NET_ID(later->number), &why);
     }
     for (unsigned i = 0; i < next->share_count; i++) {
-        if (access(next->shares[i].path, F_OK) == 0)
+        auto_close int folder =
+            path_open(next->shares[i].path, O_PATH | O_DIRECTORY | O_CLOEXEC, 0);
+        if (folder >= 0)
             continue;
         error_set_errno(&why, errno, "cannot share '%s'", next->shares[i].path);
         preview_note_failing_start(p, "its shared folders", &why);

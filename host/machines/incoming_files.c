@@ -456,6 +456,8 @@ int incoming_files_choose(struct incoming_files *incoming, struct grants *grants
                 ? saved_machine_inventory(runtime_dir, NULL, INVENTORY_EVERYTHING, &inventory, err)
                 : 0;
     struct inventory_machine *machine = inventory_find_machine(&inventory, saved.name);
+    if (!r && machine)
+        r = inventory_check_responsive(machine, err);
     if (!r && machine && will_rename)
         r = inventory_check_independent(&inventory, machine, err);
     incoming_disks_recognise(machine, config);

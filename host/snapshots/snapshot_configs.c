@@ -361,8 +361,14 @@ static int describe_seen_settings(struct machine_config *config,
     // A machine with shared folders can't save its memory.
     const config_members dropped =
         CONFIG_SHARES | CONFIG_NETS | (seen->vsock_cid ? 0 : CONFIG_VSOCK);
-    return machine_config_reset(config, dropped, err)
-               ?: guest_hardware_apply(seen, CONFIG_GUEST_SETTINGS, config, err);
+    const int r = machine_config_reset(config, dropped, err)
+                      ?: guest_hardware_apply(seen, CONFIG_GUEST_SETTINGS, config, err);
+    if (!r && snapshot_source_forbids_cpu(source, config->cpu_model))
+        return error_set(err, EPERM,
+                         "the snapshot came from another host and uses nested virtualization. To "
+                         "allow that, run: ferry set %s --nested",
+                         source->home.machine);
+    return r;
 }
 
 static int describe_with_memory(struct restore_plan *plan, const struct snapshot_source *source,

@@ -16,6 +16,7 @@
 #include "host/disks/disk_files.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
+#include "vmm/cpu/cpu_model.h"
 
 int snapshot_source_open(struct snapshot_source *source, const struct snapshot_home *home,
                          const char *name, struct error *err)
@@ -39,7 +40,16 @@ int snapshot_source_open(struct snapshot_source *source, const struct snapshot_h
     source->has_memory = json_field_flag(source->record, "memory");
     // Never trust a record's paths in a cluster, because guests may be able to write to the pool.
     source->has_own_paths = !home->config && json_field_flag(source->record, "own_paths");
-    return snapshots_read_config(home, &source->present, err);
+    r = snapshots_read_config(home, &source->present, err);
+    if (!r && snapshot_source_forbids_cpu(source, source->next.cpu_model))
+        r = cpu_model_set_nested(&source->next.cpu_model, false, err);
+    return r;
+}
+
+bool snapshot_source_forbids_cpu(const struct snapshot_source *source, const char *cpu_model)
+{
+    return !source->home.config && !source->has_own_paths && cpu_model_is_nested(cpu_model) &&
+           !cpu_model_is_nested(source->present.cpu_model);
 }
 
 void snapshot_source_close(struct snapshot_source *source)

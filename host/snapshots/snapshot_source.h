@@ -35,6 +35,9 @@ bool snapshot_is_same_disk(const struct snapshot_home *home, const struct disk_c
 // Returns the disk of source->present that corresponds to this disk of source->then, or NULL.
 const struct disk_config *snapshot_source_find_disk(const struct snapshot_source *source,
                                                     const struct disk_config *then);
+// Whether this CPU model would let a snapshot from another host enable nested virtualization. In a
+// cluster, the rules for the machine's record decide that instead.
+bool snapshot_source_forbids_cpu(const struct snapshot_source *source, const char *cpu_model);
 // Whether ferry has made this disk of source->present as the machine's seed.
 bool snapshot_disk_is_seed(const struct disk_config *disk, const struct uuid *machine);
 bool snapshot_source_is_seed(const struct snapshot_source *source, const struct disk_config *disk);

@@ -310,6 +310,8 @@ int machine_saving_begin(struct machine_saving *saving, struct error *err)
     const struct start_request *request = saving->request;
     const char *name = saving->config->name;
     saving->is_offline = request->offline;
+    saving->never_started = request->offline && !request->incoming &&
+                            saved_migration_read(request->runtime_dir, name) == SAVED_CREATED;
     if (request->incoming && !request->lease)
         return machine_saving_receive(saving, err);
     int r = machine_saving_check_disks(saving, err);
@@ -361,9 +363,10 @@ void machine_saving_record_outcome(struct machine_saving *saving, struct machine
     const struct machine_config *config = machine_config(machine);
     struct error err = {0};
     saving->outcome = outcome;
+    const enum migration_event offline =
+        saving->never_started ? MIGRATION_EVENT_CREATED : MIGRATION_EVENT_ABORTED_OFFLINE;
     if (outcome == MIGRATION_OUTCOME_STAYED)
-        machine_saving_try_record(saving, saving->is_offline ? MIGRATION_EVENT_ABORTED_OFFLINE
-                                                             : MIGRATION_EVENT_ABORTED);
+        machine_saving_try_record(saving, saving->is_offline ? offline : MIGRATION_EVENT_ABORTED);
     if (outcome != MIGRATION_OUTCOME_LEFT || saving->migration_fd < 0)
         return;
     struct outgoing_record outgoing =

@@ -10,12 +10,13 @@
 struct machine_saving {
     struct machine_config *config;
     const struct start_request *request;
-    int migration_fd; // the migration record, or -1; the caller closes it
-    bool is_new;      // this process wrote the configuration in the data directory
-    bool is_next;     // the configuration replaces the old copy's once the machine runs here
-    bool is_arriving; // the record says that the disks are incomplete
-    bool takes_back;  // a forced start of a machine that may be on another host
-    bool is_offline;  // the guest hasn't run in this process, which exists only to migrate it
+    int migration_fd;   // the migration record, or -1; the caller closes it
+    bool is_new;        // this process wrote the configuration in the data directory
+    bool is_next;       // the configuration replaces the old copy's once the machine runs here
+    bool is_arriving;   // the record says that the disks are incomplete
+    bool takes_back;    // a forced start of a machine that may be on another host
+    bool never_started; // with `is_offline`: the machine was only created so far
+    bool is_offline;    // the guest hasn't run in this process, which exists only to migrate it
     enum migration_outcome outcome; // of the last outgoing migration
     uint16_t former_ssh_port;       // that this host still forwards to a returning machine, or 0
 };

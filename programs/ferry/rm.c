@@ -360,8 +360,9 @@ static int rm_confirm_in_cluster(const struct rm_options *o, const char *name,
     // On a host that the machine has left, the user may only mean to delete the old copy.
     const char *holder = output_text_of(machine, "holder");
     const bool is_elsewhere =
-        json_array_size(volumes) && *holder && !json_field_flag(machine, "here");
-    if (is_elsewhere)
+        json_array_size(volumes) && *holder &&
+        (!json_field_flag(machine, "here") || cluster_access_is_elsewhere(&o->vm.common));
+    if (can_ask && is_elsewhere)
         fprintf(stderr,
                 "%s: will delete the machine itself from host '%s'. To delete only old copies of "
                 "its disks, use `ferry prune disks --cluster`\n",

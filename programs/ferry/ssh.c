@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/retry.h"
 #include "host/machines/host_path.h"
 #include "host/machines/login.h"
 #include "host/machines/run_record.h"
@@ -105,13 +106,27 @@ static int ssh_find_local_args(const struct common_options *common, const char *
              : ssh_args_find(args, &config, directory, user, strcmp(user, login_user) == 0, err);
 }
 
+// Snapshots and migrations pause a machine briefly, which must not make a login fail.
+static int ssh_await_unpaused(const struct common_options *common, const char *name,
+                              struct error *err)
+{
+    enum { PAUSE_LIMIT_MS = 2000, POLL_MS = 100 };
+    struct retry retry = retry_begin(PAUSE_LIMIT_MS, POLL_MS);
+    for (;;) {
+        json_auto_t *summary = guest_access_query(common, name);
+        if (guest_access_refuse_paused(summary, name, NULL) == 0)
+            return 0;
+        if (!retry_pause(&retry))
+            return guest_access_refuse_paused(summary, name, err);
+    }
+}
+
 static int ssh_find_args(const struct subcommand *command, struct ssh_options *o, const char *name,
                          struct ssh_args *args, struct error *err)
 {
     int r = machine_access_find(command, &o->common, name, NEED_GUEST, err);
-    json_auto_t *summary = r ? NULL : guest_access_query(&o->common, name);
     if (!r)
-        r = guest_access_refuse_paused(summary, name, err);
+        r = ssh_await_unpaused(&o->common, name, err);
     if (!r && o->identity)
         r = ssh_args_choose_key(args, o->identity, err);
     if (r)

@@ -121,7 +121,7 @@ check "and succeeds otherwise" offline_to h1
 check "the command says where the machine went" grep "still migrated to h1" "$work/output"
 says "and so does the list" 0 "*still *stopped *stopped *(h1) *" on 1 vm ls
 says "and info" 0 "*Disks on: *h1*" on 2 info still
-says "its previous host doesn't list it as an old copy" 0 "" eval 'on 2 ps --all | sed -n "/^still .*migrated/p"'
+says "its previous host doesn't list it as an old copy" 0 "" eval 'on 2 ps --all | sed -n "/^still /p"'
 check "the machine is stopped there" ends still h1
 check "its guest hasn't run" test ! -s "$work/run1/$(machine_field still uuid)/console.log"
 cp --reflink=always "$work/raw" "$work/clone" 2>/dev/null || # there the disk shares the blocks of its base

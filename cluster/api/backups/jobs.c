@@ -384,16 +384,17 @@ static json_t *backup_status_describe_loss(const struct api_call *call,
     whereabouts_declared(&where, &call->view, entry, entry->machine.config_text, NULL);
     if (!whereabouts_needs_backup(&where)) // a restore would only roll back the intact disks
         return NULL;
-    if (replica_check_reachable(&call->view, entry, NULL) == 0)
+    if (entry->machine.replica[0] && entry->owner.replica.host[0])
         return json_pack(
             "{s:o, s:o}", "text",
             json_sprintf(
                 "Host '%s' was lost with the disks for '%s', but host '%s' has a replica. %s",
                 entry->owner.holder.host, name, entry->owner.replica.host, newest),
             "action",
-            json_sprintf("To see how recent the replica is and start from it, run: ferry start %s "
-                         "--from-replica",
-                         name));
+            json_sprintf("To see how recent the replica is and start from it, run `ferry start %s "
+                         "--from-replica`. If the replica is unusable, discard it with `ferry set "
+                         "%s --replica off`, and then restore a backup.",
+                         name, name));
     json_auto_t *first = backup_status_precondition(&call->view, entry, name);
     json_t *action =
         location[0] && first

@@ -151,20 +151,22 @@ static int restore_check_replica(const struct restoring *restoring)
 {
     struct api_call *call = restoring->call;
     const struct machine_entry *entry = restoring->original;
-    const char *name = restoring->machine.name, *host = entry->owner.replica.host;
-    if (replica_check_reachable(&call->view, entry, NULL) != 0)
+    const struct replica_record *replica = &entry->owner.replica;
+    const struct host_entry *host = record_view_host(&call->view, replica->host);
+    const char *name = restoring->machine.name;
+    if (!entry->machine.replica[0] || !host || !host->status.mod || host->status.declared_dead)
         return 0;
-    if (entry->owner.replica.state != REPLICA_BEHIND)
+    if (replica->state == REPLICA_CURRENT || replica_is_exact(replica))
         return api_refuse(call, EBUSY,
-                          "cannot restore '%s': its replica on host '%s' is up to date, and would "
-                          "be discarded. To use the replica, run: ferry start %s --from-replica. "
-                          "To restore a copy, pass --name",
-                          name, host, name);
+                          "cannot restore '%s': its replica on host '%s' is up to date. To use the "
+                          "replica, run `ferry start %s --from-replica`. To discard it, run `ferry "
+                          "set %s --replica off`, and then repeat this command",
+                          name, replica->host, name, name);
     json_array_append_new(
         restoring->notes,
         json_sprintf(
-            "the replica on host '%s' wasn't used, although it may be newer than the backup",
-            host));
+            "the replica on host '%s' is being discarded, although it may be newer than the backup",
+            replica->host));
     return 0;
 }
 

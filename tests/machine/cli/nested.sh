@@ -27,4 +27,9 @@ END
 chmod +x "$work/old-ferry"
 says "and rules out a 0.4.0 host" 1 "*0.4.0*ferry set web --remove nested*" \
     ferry migrate web b --offline --dry-run --ferry-path "$work/old-ferry"
+
+require "a snapshot has nesting as a pending change" eval 'run db idle --disk "$work/db,size=1M" && ferry set db --nested && ferry snapshot db early'
+require "its machine migrates without nesting" eval 'ferry set db --remove nested && ferry migrate db b --disks copy --downtime 10s'
+require "the snapshot is cloned and restored there" at b eval 'ferry clone db/early --name twin && ferry restore db early --yes'
+says "which doesn't enable nesting" 0 "host?host" at b eval 'model twin; model db'
 finish
