@@ -285,13 +285,17 @@ int path_link_unnamed(int fd, const char *path)
     return linkat(AT_FDCWD, from, parent, name, AT_SYMLINK_FOLLOW) != 0 ? -errno : 0;
 }
 
-bool private_directory_mark(const char *path)
+bool private_directory_mark_at(int directory)
 {
     static const char text[] =
         "ferry offers no file below this directory to a cluster's clients.\n";
-    char name[PATH_MAX];
-    if (snprintf(name, sizeof(name), "%s/" PRIVATE_MARKER_FILE, path) >= (int)sizeof(name))
-        return false;
-    auto_close int fd = open(name, O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
+    auto_close int fd = openat(directory, PRIVATE_MARKER_FILE,
+                               O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0600);
     return fd >= 0 && write(fd, text, sizeof(text) - 1) > 0;
+}
+
+bool private_directory_mark(const char *path)
+{
+    auto_close int directory = open(path, O_PATH | O_DIRECTORY | O_CLOEXEC);
+    return directory >= 0 && private_directory_mark_at(directory);
 }

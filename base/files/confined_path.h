@@ -43,3 +43,5 @@ bool path_is_reserved(const char *path);
 // if that isn't possible: a process that can't write there can't reveal much of it either. Returns
 // whether it succeeded.
 bool private_directory_mark(const char *path);
+// The same for an open directory. Use this one if others could replace a part of the path.
+bool private_directory_mark_at(int directory);

@@ -315,6 +315,15 @@ static void agent_slot_plan_copies(const struct agent_driver *driver, struct age
     }
 }
 
+// The source chooses the contents of the files that it sends. A client host only has an operator's
+// permissions, so it can't create a file that only root was allowed to name.
+static const char *agent_slot_choose_copy_policy(const struct record_view *all,
+                                                 const struct machine_entry *entry)
+{
+    const struct host_entry *source = record_view_host(all, entry->owner.host);
+    return source && !source->host.client ? entry->machine.path_policy : "{}";
+}
+
 // Returns a machine on this host whose base image is an old copy of one of these disks, or "".
 static const char *agent_slot_find_dependent(const struct agent_driver *driver,
                                              const struct record_view *all,
@@ -357,7 +366,7 @@ void agent_slot_follow_storage(const struct agent_driver *driver, struct agent_s
     whereabouts_of(&where, all, entry);
     slot->copy_rules = (struct copy_rules){0};
     if (migration_is_under_way(&entry->owner) && !owner_is_arriving(&entry->owner))
-        agent_slot_plan_copies(driver, slot, &where, entry->machine.path_policy);
+        agent_slot_plan_copies(driver, slot, &where, agent_slot_choose_copy_policy(all, entry));
     if (migration_is_under_way(&entry->owner) &&
         strcmp(entry->owner.migration.target, driver->host) == 0)
         strcpy(slot->dependent, agent_slot_find_dependent(driver, all, &where));

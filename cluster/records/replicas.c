@@ -188,7 +188,8 @@ static int replica_check_hosts(const struct record_view *view, const struct mach
 {
     const char *named = replica_named_host(entry);
     unsigned candidates = 0;
-    for (const struct host_entry *host = view->hosts; host < view->hosts + view->host_count; host++)
+    for (const struct host_entry *host = view->hosts; host && host < view->hosts + view->host_count;
+         host++)
         candidates += host->host.mod && (!named || strcmp(named, host->name) == 0) &&
                       whereabouts_host_offers(where, host);
     if (named && !record_view_host(view, named))

@@ -354,9 +354,11 @@ size_t record_view_machines_after(const struct record_view *view, const char *uu
 
 const struct host_entry *record_view_outdated_host(const struct record_view *view, uint32_t format)
 {
-    for (const struct host_entry *host = view->hosts; host < view->hosts + view->host_count; host++)
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_entry *host = &view->hosts[i];
         if (host->host.facts && host->host.format < format && !host->status.declared_dead)
             return host;
+    }
     return NULL;
 }
 

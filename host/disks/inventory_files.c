@@ -39,8 +39,11 @@ static bool inventory_update_files(const struct inventory_machine *machine, cons
         // Only a restore needs this record, and the deletion of a disk among the user's files.
         if (!has_snapshots && !disk->file.inode)
             continue;
-        if (disk->read_only || (only && !inventory_is_same_file(disk->path, only)) ||
-            (disk->state != DISK_STATE_CURRENT && disk->state != DISK_STATE_SHARED))
+        // A restore also replaces disks that are only plugged in, which look detached.
+        const bool is_in_use = disk->state == DISK_STATE_CURRENT ||
+                               disk->state == DISK_STATE_SHARED ||
+                               (only && disk->state == DISK_STATE_DETACHED);
+        if (disk->read_only || !is_in_use || (only && !inventory_is_same_file(disk->path, only)))
             continue;
         const struct inventory_file_id now = inventory_read_file_id(disk->path);
         if (!now.inode || inventory_file_id_equal(now, disk->file))

@@ -240,6 +240,8 @@ static int snapshots_put_in_place(const struct snapshot_home *home, const json_t
             continue;
         r = disk_files_restore(path, destination, snapshots_keeps_links(home, file, destination),
                                err);
+        if (!r && !home->config)
+            saved_machine_note_file(home->runtime_dir, home->machine, destination);
     }
     if (!r)
         r = restore_save_config(home, record, err);

@@ -30,6 +30,9 @@ check "which are reserved, and which the guest uses" eval 'reserves acme/web 3 3
 says "and recorded as an event" 0 "*with 1 CPU and 32 MiB*with 3 CPUs and 32 MiB*" on 1 events --since 1h --once
 says "the tenant can see the maximum" 0 "*Maximum: *4 CPUs*" as ada info web
 says "a size that no host can start is rejected" 1 "*no host could run it*Nothing was changed*" as ada set web --memory 1G
+quiet on 1 cluster tenant set acme --memory 512M
+says "unless it exceeds the quota, which hides the hosts' capacity" 1 "*memory quota*" as ada set web --memory 1T
+quiet on 1 cluster tenant set acme --memory none
 says "the quota limits growth" 1 "*exceed its vCPU quota*" as ada set web --cpus 4
 quiet as ada cluster api vm.set name=web "revision=$(machine_field acme/web revision)" \
     'next={"boot_size":{"cpus":9,"max_cpus":9,"memory":"1G","max_memory":"1G"}}'

@@ -252,22 +252,29 @@ int api_vm_replica(struct api_call *call)
     return api_blame_caller(call, replica_check_stopped(&call->view, entry, &call->err));
 }
 
+#define SHELL_SAFE "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._/-"
+
+static json_t *api_replicas_describe_lost_disk(const char *host, const json_t *pool)
+{
+    const char *file = json_field_text(pool, "lost_disk");
+    // Operators choose these names, and root may paste the command into a shell.
+    const bool is_plain = !file[strspn(file, SHELL_SAFE)];
+    return json_sprintf("host '%s' still has disks from before a failover, which may have writes "
+                        "that didn't reach the replica. Delete each one when you no longer need "
+                        "it, starting with: ferry disk rm --host %s %s:%s",
+                        host, host, json_field_text(pool, "name"), is_plain ? file : "FILE");
+}
+
 void api_replicas_warn_of_lost_disks(const struct record_view *view, json_t *warnings)
 {
-    for (const struct host_entry *host = view->hosts; host < view->hosts + view->host_count;
-         host++) {
+    for (size_t h = 0; h < view->host_count; h++) {
+        const struct host_entry *host = &view->hosts[h];
         json_auto_t *facts =
             strstr(host->host.facts ?: "", "\"lost_disk\"") ? networks_facts_of(host) : NULL;
         const json_t *pool;
         size_t i;
         json_array_foreach (json_object_get(facts, "pools"), i, pool)
             if (json_object_get(pool, "lost_disk"))
-                json_array_append_new(
-                    warnings,
-                    json_sprintf("host '%s' still has disks from before a failover, which may have "
-                                 "writes that didn't reach the replica. Delete each one when you "
-                                 "no longer need it, starting with: ferry disk rm --host %s %s:%s",
-                                 host->name, host->name, json_field_text(pool, "name"),
-                                 json_field_text(pool, "lost_disk")));
+                json_array_append_new(warnings, api_replicas_describe_lost_disk(host->name, pool));
     }
 }

@@ -125,9 +125,14 @@ static int api_set_check_start(struct api_call *call, const struct machine_entry
                                const struct machine_record *after)
 {
     struct record_view own;
+    struct change unused;
     if (entry->owner.stage == OWNER_NONE)
         return 0;
+    change_clear(&unused);
     int r = api_all_begin(call, &own);
+    // The quota comes first, or a tenant could measure the hosts' free capacity with larger sizes.
+    if (!r && call->caller->tenant[0])
+        r = api_reserve(call, entry->uuid, after, &unused);
     if (!r) {
         const struct restart_place place = api_restart_place(call, entry, after, entry->owner.host);
         if (!place.fits && api_restart_place(call, entry, &entry->machine, entry->owner.host).fits)

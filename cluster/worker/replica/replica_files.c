@@ -251,7 +251,10 @@ static int replica_files_make_directory(const char *path)
     int r = parent ? path_make_directory(parent, 0700) : -ENOMEM;
     if (r && r != -EEXIST)
         return r;
-    private_directory_mark(parent);
+    auto_close int directory = path_open(parent, O_PATH | O_DIRECTORY | O_CLOEXEC, 0);
+    if (directory < 0)
+        return directory;
+    private_directory_mark_at(directory);
     r = path_make_directory(path, 0700);
     return r == -EEXIST ? 0 : r ?: sync_directory_of(path) ?: sync_directory_of(parent);
 }

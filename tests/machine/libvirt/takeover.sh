@@ -162,6 +162,7 @@ check "and gives it the snapshot's contents" grep -q before d
 virsh destroy brief >/dev/null
 says "the next start only has the configured disk" 0 "configured" order brief
 says "under its own name" 0 "*vdc*$work/configured" virsh -q domblklist brief
+check "the revert can be repeated" virsh "snapshot-revert brief plugged; destroy brief; snapshot-revert brief plugged; destroy brief"
 mv d aside && echo precious >d
 says "another file there is no disk" 1 "*isn't the file*" virsh snapshot-revert brief plugged
 check "and stays as it is" grep -q precious d
