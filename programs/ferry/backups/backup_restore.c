@@ -111,13 +111,26 @@ static int backups_restore_one(const struct backup_options *o, const struct back
     return 0;
 }
 
+// Whether a later backup of another machine has the same name, as it does if this machine was
+// renamed after its last backup.
+static bool backups_name_was_reused(const json_t *summaries, const json_t *summary)
+{
+    const json_t *other;
+    size_t i;
+    json_array_foreach (summaries, i, other)
+        if (json_equal(json_object_get(other, "machine"), json_object_get(summary, "machine")) &&
+            json_field_number(other, "time_ns") > json_field_number(summary, "time_ns"))
+            return true;
+    return false;
+}
+
 // A machine that is here already is left alone, so the command can be retried after a failure.
 static int backups_restore_next(const struct backup_options *o, const struct backup_target *target,
-                                const json_t *newest, struct error *err)
+                                const json_t *summaries, const json_t *newest, struct error *err)
 {
     const char *name = json_field_text(newest, "machine");
     auto_config struct machine_config present = {0};
-    char text[UUID_TEXT_SIZE];
+    char text[UUID_TEXT_SIZE], other_name[NAME_LIMIT + 1];
     struct backup_options one = *o;
     struct uuid uuid;
     uuid_parse(json_field_text(newest, "uuid"), &uuid);
@@ -128,6 +141,13 @@ static int backups_restore_next(const struct backup_options *o, const struct bac
     }
     one.common.arguments = (char *[]){uuid_format(&uuid, text), NULL};
     one.restore.name = basename(name);
+    if (backups_name_was_reused(summaries, newest)) {
+        snprintf(other_name, sizeof(other_name), "%.*s-%.8s", NAME_LIMIT - 9, basename(name), text);
+        fprintf(stderr,
+                "note: an earlier machine was also named '%s', so it's being restored as '%s'\n",
+                name, other_name);
+        one.restore.name = other_name;
+    }
     return r || backups_restore_one(&one, target, 0, err)
                ? error_prefix(err, "cannot restore '%s'", name)
                : 0;
@@ -160,7 +180,7 @@ static int backups_restore_all(const struct subcommand *command, const struct ba
                          "cannot restore without confirmation. Make sure that none of the machines "
                          "above is running on another host, then pass --yes");
     for (size_t i = 0; i < json_array_size(summaries); i++)
-        if (backups_restore_next(o, target, json_array_get(summaries, i), err))
+        if (backups_restore_next(o, target, summaries, json_array_get(summaries, i), err))
             status = command_fail(command, err);
     if (r > 0)
         return error_set(err, EAGAIN, "skipped %d machine%s whose host couldn't be determined", r,

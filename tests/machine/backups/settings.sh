@@ -99,4 +99,12 @@ mv "$repository/snapshots" "$work/first" && mkdir "$repository/snapshots"
 other backup own --to "$repository" >/dev/null && mv "$work"/first/* "$repository/snapshots"
 says "if nothing decides, the user does" 1 "*skipping 'stays'*listed in backups * of * and * of *" restore --all --host "$(host_of own)"
 check "and the other machines are restored" has_restored '["own"]'
+
+# ---- a name that was reused after a rename ----
+repository=$work/reused
+tests/lib/restic_repository.py "$repository" "$RESTIC_PASSWORD"
+require "a machine is backed up and renamed" eval 'ferry backup late --to "$repository" && ferry rename late retired'
+require "its successor is backed up" eval 'stopped late idle && ferry backup late --to "$repository"'
+says "both are restored" 0 "*earlier machine was also named 'late'*" restore --all --declare-dead --yes
+check "and the successor has the name" test "$(new inspect late | jq .uuid)" = "$(ferry inspect late | jq .uuid)"
 finish
