@@ -85,7 +85,7 @@ invariant "an older replica doesn't pass for an exact one" await status_warns "'
 quiet on 3 stop old
 says "but a person can accept the loss" 0 "*will lose all writes*" on 3 start old --from-replica --yes
 quiet on 3 vm kill old && quiet on 3 vm rm old --yes
-says "a deletion that would keep that disk doesn't destroy its only copy" 1 "*only its replica*" on 3 vm rm mail --yes
+says "a deletion that would keep that disk doesn't destroy its only copy" 1 "*its replica would be deleted*" on 3 vm rm mail --yes
 check "unless the replica is given up" eval 'quiet on 3 set mail --replica off && quiet on 3 vm rm mail --yes'
 check "a machine whose second host is removed can still be changed" eval 'quiet on 3 cluster remove h1 && quiet on 3 set db --memory 48M'
 invariant "no machine ran twice" check_traces

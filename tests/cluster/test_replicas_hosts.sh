@@ -5,7 +5,6 @@ security=
 . tests/lib/hosts.sh
 . tests/lib/replicas.sh
 lease_seconds=8 lease_times="--lease 8s --deadline 7s --stop 500ms --renew 400ms" # long enough for a busy computer
-mkdir "$work/spare" && echo "--host-pool spare=$work/spare,local" >>"$work/facts1"
 require "two hosts and a witness form a cluster" replica_hosts_start
 has_lost_disks() { ls "$work/ssd$1"/*.lost-*[0-9]; }
 shuts_down() { on "$1" cluster shutdown && power_off "$1"; }
@@ -33,7 +32,6 @@ check "a manual failover that loses nothing keeps no second copy either" eval 's
 
 require "the host shuts down again" shuts_down 1
 disk=$work/ssd1/$(machine_field db 'description.disks[0].path[4:]' 3)
-rm -r "$work/spare"
 printf repaired | dd of="$disk" conv=notrunc status=none
 host_boot 1
 require "and returns" await replica_is db current h1
@@ -48,15 +46,20 @@ await eval 'on 3 cluster storage --host h2 | grep -q "ssd: *missing"'
 on 3 start db --timeout 1s >/dev/null 2>&1
 check "the status offers the replica to a machine that has lost its disks" await status_warns "'db'.*--from-replica" 3
 quiet on 3 stop db
-says "which a deletion that keeps the disks doesn't destroy" 1 "*only its replica*" on 3 vm rm db --keep-disks --yes
+says "which a deletion that keeps the disks doesn't destroy" 1 "*its replica would be deleted*--from-replica*" on 3 vm rm db --keep-disks --yes
 check "the machine starts from it" eval 'quiet on 3 start db --from-replica --yes && runs_on db h1'
 check "the empty mount point is rejected for the new replica" await status_warns "'db'.*behind: .*isn't recognized" 3
 invariant "so nothing is written there" test -z "$(ls -A "$work/ssd2")"
 check "until an operator adopts it" eval 'quiet on 3 cluster adopt-storage h2 ssd && await replica_is db current h2'
 
 create_writer mail "" --replica h2 && quiet on 3 stop mail && await replica_is mail exact h2
-await status_warns "host 'h1'.*failing or full pools: spare" 3
-check "a lost pool doesn't block the deletion of a machine that doesn't use it" quiet on 3 vm rm mail --keep-disks --yes --wait
+power_off 2
+rm -r "$work/ssd2" && mkdir "$work/ssd2"
+host_boot 2
+await eval 'on 3 cluster storage --host h2 | grep -q "ssd: *missing"'
+require "the drive with a stopped machine's replica is replaced" await quiet on 3 cluster adopt-storage h2 ssd
+check "which creates the replica again" await eval 'replica_matches mail && replica_is mail exact h2'
+check "its disks can be kept once replication is off" eval 'quiet on 3 set mail --replica off && quiet on 3 vm rm mail --keep-disks --yes --wait'
 
 # ---- UEFI variables ----
 if [ -e /usr/share/OVMF/OVMF_CODE_4M.fd ]; then # the machine stays stopped, so the firmware doesn't run

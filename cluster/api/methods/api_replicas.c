@@ -96,21 +96,18 @@ int api_replicas_check_deletion(struct api_call *call, const struct machine_entr
     const char *name = entry->machine.name;
     if (!entry->machine.replica[0] || !entry->owner.replica.host[0])
         return 0;
-    const struct host_entry *holder = record_view_host(&call->view, entry->owner.holder.host);
-    const bool is_lost = !holder || replica_holder_is_lost(&call->view, &entry->owner);
-    json_auto_t *facts = is_lost ? NULL : networks_facts_of(holder);
     auto_spec struct machine_spec spec = {0};
     machine_spec_parse(&spec, entry->machine.config_text, NULL);
     for (unsigned i = 0; i < spec.config.disk_count; i++) {
         const struct disk_config *disk = &spec.config.disks[i];
-        const json_t *pool = whereabouts_pool_of(facts, disk->path);
-        const bool is_kept = keeps_all || !tombstone_deletes_disk(disk->path, name);
-        if (!disk->read_only && is_kept && (!pool || json_object_get(pool, "error")))
-            return api_refuse(call, EBUSY,
-                              "cannot delete '%s': disk '%s' would be kept, but only its replica "
-                              "is available. To recover the disk, run `ferry start %s "
-                              "--from-replica`. To discard it, run `ferry set %s --replica off`",
-                              name, disk->path, name, name);
+        // The records can't prove that the holder still has the disk, for example on a new drive.
+        if (!disk->read_only && (keeps_all || !tombstone_deletes_disk(disk->path, name)))
+            return api_refuse(
+                call, EBUSY,
+                "cannot delete '%s': disk '%s' would be kept on host '%s', but its replica would "
+                "be deleted. If that host lost the disk, recover it with `ferry start %s "
+                "--from-replica`. Otherwise, first run `ferry set %s --replica off`",
+                name, disk->path, entry->owner.holder.host, name, name);
     }
     return 0;
 }

@@ -7,6 +7,7 @@
 #include "base/json_fields.h"
 #include "cluster/api/methods.h"
 #include "cluster/records/host_health.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/storage_proofs.h"
 #include "cluster/records/whereabouts.h"
 
@@ -180,10 +181,48 @@ static int api_storage_fill_adoption(struct api_call *call, struct change *chang
     return 0;
 }
 
+// A stopped machine's replica is never updated while it counts as exact, but the adopted storage
+// may not have it. Returns the next such machine whose holder can send it again, or NULL.
+static const struct machine_entry *api_storage_find_exact_replica(const struct api_call *call)
+{
+    for (size_t i = 0; i < call->view.machine_count; i++) {
+        const struct owner_record *owner = &call->view.machines[i].owner;
+        if (owner->replica.state == REPLICA_EXACT && owner->stage == OWNER_NONE &&
+            strcmp(owner->replica.host, api_text(call, "host")) == 0 &&
+            !replica_holder_is_lost(&call->view, owner))
+            return &call->view.machines[i];
+    }
+    return NULL;
+}
+
+static int api_storage_lapse_replicas(struct api_call *call)
+{
+    enum { CONFLICTS_LIMIT = 10 };
+    for (unsigned conflicts = 0; conflicts < CONFLICTS_LIMIT;) {
+        struct change change;
+        uint64_t revision;
+        if (api_read(call) != 0)
+            return -call->err.code;
+        const struct machine_entry *entry = api_storage_find_exact_replica(call);
+        if (!entry)
+            return 0;
+        change_clear(&change);
+        change_compare(&change, RECORD_OWNER, entry->uuid, entry->owner.mod);
+        struct owner_record *owner = &change_put(&change, RECORD_OWNER, entry->uuid)->owner;
+        *owner = entry->owner;
+        replica_lapse(&owner->replica);
+        conflicts += record_client_commit(&call->records, &change, &revision, &call->err) !=
+                     CHANGE_COMMITTED;
+    }
+    return error_set(&call->err, EAGAIN,
+                     "the storage was adopted, but its replicas weren't marked for an update. Run "
+                     "this command again");
+}
+
 int api_cluster_adopt_storage(struct api_call *call)
 {
     const int r = api_change(call, api_storage_fill_adoption);
     json_decref(call->result);
     call->result = NULL;
-    return r;
+    return r ?: api_storage_lapse_replicas(call);
 }
