@@ -41,11 +41,10 @@ static void remote_mount_unescape(char *text)
 static void remote_mounts_read(void)
 {
     auto_fclose FILE *table = fopen("/proc/self/mountinfo", "re");
-    auto_free char *line = NULL;
-    size_t size = 0;
+    char line[4 * PATH_MAX];
     remote_mounts.count = 0;
     remote_mounts.expires_ns = clock_monotonic_ns() + CACHE_NS;
-    while (table && getline(&line, &size, table) > 0) {
+    while (table && fgets(line, sizeof(line), table)) {
         struct remote_mount mount = {0};
         unsigned major, minor;
         char type[64];

@@ -31,6 +31,12 @@ static enum disk_verdict managed_disk_judge(const struct disk_config *disk,
     return disk_evidence_judge_start(found, expected, slot);
 }
 
+static bool managed_disk_is_empty(const char *path)
+{
+    struct stat st;
+    return stat(path, &st) == 0 && S_ISREG(st.st_mode) && st.st_size == 0;
+}
+
 // The messages have no paths, because a machine's record keeps only 200 characters of a message.
 int managed_disk_check(const struct disk_config *disk, const struct disk_expectation *expected,
                        bool is_new, struct error *err)
@@ -76,6 +82,15 @@ int managed_disk_check(const struct disk_config *disk, const struct disk_expecta
                          "disk%u is an outdated copy (epoch %" PRIu64 ", expected %" PRIu64
                          "). Mount the correct file system" OR_FORCE,
                          disk->number, found.epoch, expected->record.epoch);
+    case DISK_VERDICT_CONTINUES:
+        // A start would grow the file to its size again, and its zeros would replace a replica.
+        if (is_new || !expected->has_replica || expected->record.is_forced ||
+            !managed_disk_is_empty(disk->path))
+            return 0;
+        return error_set(err, ESTALE,
+                         "disk%u is empty, so another program may have truncated it. Start from "
+                         "the replica with --from-replica" OR_FORCE,
+                         disk->number);
     default:
         return 0;
     }

@@ -59,6 +59,12 @@ host_boot 2
 await eval 'on 3 cluster storage --host h2 | grep -q "ssd: *missing"'
 require "the drive with a stopped machine's replica is replaced" await quiet on 3 cluster adopt-storage h2 ssd
 check "which creates the replica again" await eval 'replica_matches mail && replica_is mail exact h2'
+truncate -s 0 "$work/ssd1/$(machine_field mail 'description.disks[1].path' | sed 's/^ssd://')"
+on 3 start mail --timeout 5s >/dev/null 2>&1
+check "a truncated disk doesn't start" await eval 'machine_field mail reason | grep "disk1 is empty"'
+quiet on 3 stop mail
+invariant "or replace its replica" eval 'quiet on 3 start mail --from-replica --yes && runs_on mail h2 && await found_records mail 1'
+quiet on 3 stop mail
 check "its disks can be kept once replication is off" eval 'quiet on 3 set mail --replica off && quiet on 3 vm rm mail --keep-disks --yes --wait'
 
 # ---- UEFI variables ----

@@ -119,6 +119,9 @@ says "and commit" 1 "*cluster*ferry disk export*" on 1 commit web image
 says "and disk move" 1 "*cluster*ferry migrate*" on 1 disk move web/disk0 "$work/moved.img"
 quiet on 1 clone web --name later --no-start 2>/dev/null
 says "a clone that hasn't started keeps its original" 1 "*'later'*needs*disks from 'web'*" on 1 rm --force --yes web
+quiet on 1 vm create victim --kernel "$guest" --memory 32M --disk "$work/web/victim.img,size=1M" --append test=idle --wait
+quiet on 1 vm create pin --kernel "$guest" --stopped --append ".ferry-$(machine_field victim uuid)"
+check "but another machine that mentions its snapshots doesn't" on 1 rm --force --yes victim pin
 says "ferry vm is another spelling" 0 "web: killed" on 1 vm stop web --timeout 100ms
 says "ps only speaks for this host" 0 "*web *stopped here*" on 1 ps --all
 says "vm ls -q prints only names" 0 "later?web" eval 'on 1 vm ls -q | sort'

@@ -2,6 +2,7 @@
 // tells its worker what the records say (cluster/worker/cluster_inventory.h).
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/json_fields.h"
 #include "cluster/api/ask_worker.h"
 #include "cluster/api/methods.h"
@@ -14,6 +15,7 @@
 #include "cluster/records/whereabouts.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "host/pools/pools.h"
+#include "vmm/config/machine_spec.h"
 #include "vmm/runtime_dir.h"
 
 static int api_disks_ask_worker(struct api_call *call, const struct host_entry *host,
@@ -123,8 +125,13 @@ int api_disk_probe(struct api_call *call)
 // A clone's disks are copied at its first start, from a template among the original's snapshots.
 static bool api_disks_is_unstarted_clone(const struct machine_entry *clone, const char *original)
 {
-    return !clone->owner.ran && clone->machine.desired == DESIRED_STOPPED &&
-           clone->machine.config_text && strstr(clone->machine.config_text, original);
+    auto_spec struct machine_spec spec = {0};
+    if (clone->owner.ran || clone->machine.desired != DESIRED_STOPPED)
+        return false;
+    // Tenants choose other parts of their configuration, but not the sources of its copy.
+    machine_spec_parse(&spec, clone->machine.config_text, NULL);
+    auto_free char *sources = json_dumps(cluster_copy_of(&spec), JSON_COMPACT);
+    return sources && strstr(sources, original);
 }
 
 int api_disks_check_deletion(struct api_call *call, const struct machine_entry *entry,
