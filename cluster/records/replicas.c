@@ -84,6 +84,12 @@ bool replica_is_starting(const struct owner_record *owner)
            owner->disks.epoch != owner->epoch;
 }
 
+bool replica_may_exist(const struct record_view *view, const struct machine_entry *entry)
+{
+    const struct host_entry *host = record_view_host(view, entry->owner.replica.host);
+    return entry->machine.replica[0] && host && host->status.mod && !host->status.declared_dead;
+}
+
 int replica_check_reachable(const struct record_view *view, const struct machine_entry *entry,
                             struct error *err)
 {

@@ -66,3 +66,5 @@ json_t *replica_describe_failover(const struct owner_record *owner);
 // `new_disks` has a bit for each disk that doesn't exist yet. Returns NULL with a message.
 json_t *replica_describe_job(const struct machine_entry *entry, const char *text,
                              uint32_t new_disks, const json_t *facts, struct error *err);
+// Whether the machine has a replica on a host that is up or may still return.
+bool replica_may_exist(const struct record_view *view, const struct machine_entry *entry);

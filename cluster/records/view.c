@@ -385,3 +385,14 @@ bool record_view_renewal_is_old(const struct record_view *view, const struct hos
     uint64_t time_ms = host->renewal.common_ms ? host->renewal.common_ms : host->renewal.time_ms;
     return time_ms && view->time_ms > time_ms + view->settings.lease_ns / 1000000;
 }
+
+bool owner_change_starts_guest(const struct owner_record *before, const struct owner_record *after)
+{
+    // Completing a migration doesn't count, because the target takes part and would remember an
+    // earlier completion. Aborting a switch does: the source may never have seen that it completed.
+    const enum migration_stage stage = after->migration.stage;
+    const bool resumes =
+        before->migration.stage == MIGRATION_SWITCHING && stage != MIGRATION_SWITCHING;
+    return after->stage == OWNER_STARTED && stage != MIGRATION_DONE &&
+           (after->epoch > before->epoch || resumes);
+}

@@ -115,3 +115,6 @@ bool record_view_renewal_is_old(const struct record_view *view, const struct hos
 // their names, and are sorted by them.
 size_t record_view_search(const void *entries, size_t count, size_t size, const char *name,
                           bool *found);
+// Whether this change of an owner record lets a guest run that a lost change may have started on
+// another host (docs/internals/leases.md#when-etcd-loses-changes).
+bool owner_change_starts_guest(const struct owner_record *before, const struct owner_record *after);

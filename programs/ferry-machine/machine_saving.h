@@ -15,7 +15,7 @@ struct machine_saving {
     bool is_next;       // the configuration replaces the old copy's once the machine runs here
     bool is_arriving;   // the record says that the disks are incomplete
     bool takes_back;    // a forced start of a machine that may be on another host
-    bool never_started; // with `is_offline`: the machine was only created so far
+    bool never_started; // with `is_offline`: the machine has never been started
     bool is_offline;    // the guest hasn't run in this process, which exists only to migrate it
     enum migration_outcome outcome; // of the last outgoing migration
     uint16_t former_ssh_port;       // that this host still forwards to a returning machine, or 0

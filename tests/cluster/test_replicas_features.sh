@@ -146,7 +146,7 @@ require "a stopped machine has both" eval 'on 1 backup cold --to "$work/nas" --p
 power_off 1
 check "ferry why recommends the replica" await eval 'on 2 why cold | grep "ferry start cold --from-replica"'
 await quiet on 2 cluster declare-dead h1 --yes
-says "and a restore doesn't discard it" 1 "*replica on host 'h2' is up to date*" on 2 vm backup restore cold --from "$work/nas" --password-file "$work/password"
+says "and a restore doesn't discard it" 1 "*replica on host 'h2' may have newer data*" on 2 vm backup restore cold --from "$work/nas" --password-file "$work/password"
 check "unless the replica is turned off" eval 'on 2 set cold --replica off && on 2 vm backup restore cold --from "$work/nas" --password-file "$work/password"'
 invariant "no machine ran twice" check_traces
 finish

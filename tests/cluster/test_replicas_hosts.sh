@@ -52,7 +52,7 @@ check "the empty mount point is rejected for the new replica" await status_warns
 invariant "so nothing is written there" test -z "$(ls -A "$work/ssd2")"
 check "until an operator adopts it" eval 'quiet on 3 cluster adopt-storage h2 ssd && await replica_is db current h2'
 
-create_writer mail "" --replica h2 && quiet on 3 stop mail && await replica_is mail exact h2
+create_writer mail "" --replica h2 && await replica_is mail current h2 && quiet on 3 stop mail && await replica_is mail exact h2
 power_off 2
 rm -r "$work/ssd2" && mkdir "$work/ssd2"
 host_boot 2

@@ -384,7 +384,7 @@ static json_t *backup_status_describe_loss(const struct api_call *call,
     whereabouts_declared(&where, &call->view, entry, entry->machine.config_text, NULL);
     if (!whereabouts_needs_backup(&where)) // a restore would only roll back the intact disks
         return NULL;
-    if (entry->machine.replica[0] && entry->owner.replica.host[0])
+    if (replica_may_exist(&call->view, entry))
         return json_pack(
             "{s:o, s:o}", "text",
             json_sprintf(

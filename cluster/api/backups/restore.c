@@ -152,15 +152,14 @@ static int restore_check_replica(const struct restoring *restoring)
     struct api_call *call = restoring->call;
     const struct machine_entry *entry = restoring->original;
     const struct replica_record *replica = &entry->owner.replica;
-    const struct host_entry *host = record_view_host(&call->view, replica->host);
     const char *name = restoring->machine.name;
-    if (!entry->machine.replica[0] || !host || !host->status.mod || host->status.declared_dead)
+    if (!replica_may_exist(&call->view, entry))
         return 0;
-    if (replica->state == REPLICA_CURRENT || replica_is_exact(replica))
+    if (replica->state != REPLICA_BEHIND)
         return api_refuse(call, EBUSY,
-                          "cannot restore '%s': its replica on host '%s' is up to date. To use the "
-                          "replica, run `ferry start %s --from-replica`. To discard it, run `ferry "
-                          "set %s --replica off`, and then repeat this command",
+                          "cannot restore '%s': its replica on host '%s' may have newer data. To "
+                          "use the replica, run `ferry start %s --from-replica`. To discard it, "
+                          "run `ferry set %s --replica off`, and then repeat this command",
                           name, replica->host, name, name);
     json_array_append_new(
         restoring->notes,

@@ -117,28 +117,40 @@ static json_t *api_storage_list_lost(const struct record_view *view, const char 
     return lost;
 }
 
+static bool api_storage_is_used_by(struct api_call *call, const struct machine_entry *entry,
+                                   const char *host, const char *key)
+{
+    auto_whereabouts struct whereabouts where = {0};
+    whereabouts_declared(&where, &call->view, entry, entry->machine.config_text, host);
+    for (unsigned k = 0; k < where.count; k++) {
+        const json_t *pool = whereabouts_pool_of(where.facts, where.resources[k].name);
+        if (where.resources[k].kind & RESOURCES_DATA && strcmp(storage_key_of(pool).text, key) == 0)
+            return true;
+    }
+    return false;
+}
+
 // A running machine keeps writing to the original storage, so adopting a copy would lose its data.
 static int api_storage_require_unused(struct api_call *call, const char *host, const char *key)
 {
-    auto_whereabouts struct whereabouts where = {0};
     for (size_t i = 0; i < call->view.machine_count; i++) {
         const struct machine_entry *entry = &call->view.machines[i];
         // The reported state isn't enough, because "starting" and "hung" may hide a running guest.
-        if (strcmp(entry->owner.host, host) != 0 || entry->owner.stage != OWNER_STARTED)
-            continue;
-        whereabouts_declared(&where, &call->view, entry, entry->machine.config_text, host);
-        for (unsigned k = 0; k < where.count; k++) {
-            const json_t *pool = whereabouts_pool_of(where.facts, where.resources[k].name);
-            if (where.resources[k].kind & RESOURCES_DATA &&
-                strcmp(storage_key_of(pool).text, key) == 0)
-                return error_set(
-                    &call->err, EBUSY,
-                    "cannot adopt new storage while '%s' is still using the original storage. Stop "
-                    "the pool's machines, copy their disks to the new storage, then try again",
-                    entry->machine.name);
-        }
+        if (strcmp(entry->owner.host, host) == 0 && entry->owner.stage == OWNER_STARTED &&
+            api_storage_is_used_by(call, entry, host, key))
+            return error_set(
+                &call->err, EBUSY,
+                "cannot adopt new storage while '%s' is still using the original storage. Stop "
+                "the pool's machines, copy their disks to the new storage, then try again",
+                entry->machine.name);
     }
     return 0;
+}
+
+static void api_storage_format_key(const struct api_call *call, char key[PATH_MAX])
+{
+    const char *pool = api_text(call, "storage");
+    snprintf(key, PATH_MAX, "%s%s", pool, name_is_valid(pool) ? ":" : "");
 }
 
 static int api_storage_fill_adoption(struct api_call *call, struct change *change)
@@ -150,8 +162,7 @@ static int api_storage_fill_adoption(struct api_call *call, struct change *chang
         return api_refuse_host(call, name);
     if (!host_health_of(host).takes_machines)
         return error_set(&call->err, EBUSY, "host '%s' isn't responding", name);
-    const char *pool = api_text(call, "storage");
-    snprintf(key, sizeof(key), "%s%s", pool, name_is_valid(pool) ? ":" : "");
+    api_storage_format_key(call, key);
     json_auto_t *storage = host->host.storage ? json_loads(host->host.storage, 0, NULL) : NULL;
     json_t *directories = json_object_get(storage, "directories");
     json_t *old = json_object_get(directories, key), *directory = json_object_get(old, "directory");
@@ -181,16 +192,20 @@ static int api_storage_fill_adoption(struct api_call *call, struct change *chang
     return 0;
 }
 
-// A stopped machine's replica is never updated while it counts as exact, but the adopted storage
-// may not have it. Returns the next such machine whose holder can send it again, or NULL.
-static const struct machine_entry *api_storage_find_exact_replica(const struct api_call *call)
+// Exact replicas aren't resent, so one that was on the replaced storage would stay missing. Returns
+// the next such machine whose holder can send it again, or NULL.
+static const struct machine_entry *api_storage_find_exact_replica(struct api_call *call)
 {
+    const char *host = api_text(call, "host");
+    char key[PATH_MAX];
+    api_storage_format_key(call, key);
     for (size_t i = 0; i < call->view.machine_count; i++) {
-        const struct owner_record *owner = &call->view.machines[i].owner;
+        const struct machine_entry *entry = &call->view.machines[i];
+        const struct owner_record *owner = &entry->owner;
         if (owner->replica.state == REPLICA_EXACT && owner->stage == OWNER_NONE &&
-            strcmp(owner->replica.host, api_text(call, "host")) == 0 &&
-            !replica_holder_is_lost(&call->view, owner))
-            return &call->view.machines[i];
+            strcmp(owner->replica.host, host) == 0 && !replica_holder_is_lost(&call->view, owner) &&
+            api_storage_is_used_by(call, entry, host, key))
+            return entry;
     }
     return NULL;
 }

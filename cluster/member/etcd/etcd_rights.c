@@ -3,14 +3,14 @@
 #include <stdio.h>
 
 #include "cluster/records/known_hosts.h"
+#include "cluster/records/view.h"
 
 static const struct mvcc_version *newest_of(const struct mvcc *mvcc, struct store_bytes key)
 {
     return mvcc_newest(mvcc_find(mvcc, key));
 }
 
-// Whether writing this owner record starts a machine. The end of a migration doesn't count: source
-// and target both take part in it, and would remember an earlier end that etcd has lost.
+// Whether writing this owner record starts or resumes a machine.
 static bool starts_machine(const struct mvcc *mvcc, const struct store_op *op)
 {
     const struct mvcc_version *before = newest_of(mvcc, op->key);
@@ -20,9 +20,7 @@ static bool starts_machine(const struct mvcc *mvcc, const struct store_op *op)
         return true; // from a newer ferry: assume that it starts the machine
     if (host_is_cluster(old.owner.host))
         return true; // the change decides which of two clusters owns the machine
-    return new.owner.stage ==
-           OWNER_STARTED &&new.owner.epoch > old.owner.epoch &&new.owner.migration.stage !=
-           MIGRATION_DONE;
+    return owner_change_starts_guest(&old.owner, &new.owner);
 }
 
 static bool is_fence(const struct store_op *op)

@@ -144,7 +144,7 @@ static int backups_restore_next(const struct backup_options *o, const struct bac
     if (backups_name_was_reused(summaries, newest)) {
         snprintf(other_name, sizeof(other_name), "%.*s-%.8s", NAME_LIMIT - 9, basename(name), text);
         fprintf(stderr,
-                "note: an earlier machine was also named '%s', so it's being restored as '%s'\n",
+                "note: two machines were named '%s', so the older one is being restored as '%s'\n",
                 name, other_name);
         one.restore.name = other_name;
     }

@@ -105,6 +105,6 @@ repository=$work/reused
 tests/lib/restic_repository.py "$repository" "$RESTIC_PASSWORD"
 require "a machine is backed up and renamed" eval 'ferry backup late --to "$repository" && ferry rename late retired'
 require "its successor is backed up" eval 'stopped late idle && ferry backup late --to "$repository"'
-says "both are restored" 0 "*earlier machine was also named 'late'*" restore --all --declare-dead --yes
+says "both are restored" 0 "*two machines were named 'late'*" restore --all --declare-dead --yes
 check "and the successor has the name" test "$(new inspect late | jq .uuid)" = "$(ferry inspect late | jq .uuid)"
 finish

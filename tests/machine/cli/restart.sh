@@ -218,7 +218,7 @@ says "a name doesn't fit" 2 "*either machine names or --at-boot*" ferry start --
 # ---- at shutdown ----
 run stopped idle --restart unless-stopped >/dev/null
 ferry stop stopped --timeout 1s >/dev/null
-says "a name doesn't fit there either" 2 "*either machine names or --at-shutdown*" ferry stop --at-shutdown always
+says "a name doesn't fit there either" 2 "*--at-shutdown doesn't take machine names*" ferry stop --at-shutdown always
 says "at shutdown all end" 0 "*always*unless*" bash -o pipefail -c 'ferry stop --at-shutdown --timeout 1s | sort'
 check "and are not started again by their policies" [ "$(ferry ps --format json | jq length)" = 0 ]
 says "at boot, all come back but those that a user had stopped" 0 "always

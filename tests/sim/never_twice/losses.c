@@ -249,11 +249,10 @@ static bool takes_machine(const struct world *world, const struct change *change
         const struct owner_record *owner = &put->value.owner;
         if (put->key.kind == RECORD_HOST_STATUS && put->value.host_status.fenced)
             return true;
-        if (put->key.kind != RECORD_OWNER || put->remove || owner->stage != OWNER_STARTED ||
-            owner->migration.stage == MIGRATION_DONE)
+        if (put->key.kind != RECORD_OWNER || put->remove)
             continue;
         const struct machine_entry *entry = record_view_machine(&world->store, put->key.name);
-        if (!entry || owner->epoch > entry->owner.epoch)
+        if (owner_change_starts_guest(entry ? &entry->owner : &(struct owner_record){0}, owner))
             return true;
     }
     return false;
