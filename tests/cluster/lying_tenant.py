@@ -217,7 +217,7 @@ def image_names():
 
     def create(name):
         return request("root", "POST", "/v1/machines",
-                       {"name": "box", "start": False, "description": {"cpus": 1, "memory": 1 << 25} | image(name)})
+                       {"name": "box", "start": False, "description": {"cpus": 1, "memory": 1 << 25, "firmware": "bios"} | image(name)})
 
     assert create("own")[0] == 409
     assert create("free")[0] == 202

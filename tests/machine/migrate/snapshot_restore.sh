@@ -64,7 +64,7 @@ rm "$work/data" "$work/data.map"
 noise "$work/data" 2M
 cp "$work/data" "$work/other"
 require "another file becomes disk1" ferry set web --disk "$work/data"
-says "a removed disk comes back as a new file" 0 "*Restoring disk2 to*" ferry restore web first --yes --disks-only
+says "a removed disk comes back as a new file" 0 "*disk2*restored to a new file*" ferry restore web first --yes --disks-only
 check "the other file is unchanged" cmp "$work/data" "$work/other"
 says "the memory needs the disks of its time" 0 "*detached '*data'*isn't in the snapshot*" ferry restore web first --yes
 says "the read-only disk is still read-only" 0 true disk web 1 read_only
