@@ -72,6 +72,7 @@ gate:
 1:  sub $8, %rsp
     call *%rax
     add $8, %rsp
+    xor %ecx, %ecx // tells gate_call() that the call was made
     iretq
 
     .balign 16
