@@ -316,10 +316,13 @@ bool losses_refuse_fence(const struct world *world)
             world->events.now < world->losses->lost_at + world->settings.lease_ns / 1000);
 }
 
-bool losses_excuse_fence(const struct host *sender, const struct process *process)
+bool losses_excuse_fence(const struct host *sender, const struct process *process,
+                         bool is_registration)
 {
     const struct world *world = process->world;
-    if (!sender || !losses_happened(world) || world->losses->hosts[sender->index].branch)
+    // A registration doesn't wait after a loss, because every start that could follow it does.
+    if (!sender || !losses_happened(world) ||
+        (world->losses->hosts[sender->index].branch && !is_registration))
         return false;
     const uint64_t since_loss_ns = (world->events.now - world->losses->lost_at) * 1000;
     return process->deadline + world->settings.stop_ns + since_loss_ns <=

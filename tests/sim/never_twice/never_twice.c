@@ -1,6 +1,7 @@
 // test: quick background -- --seeds 600
 // test[old-reads]: quick background -- --old-reads --seeds 600
 // test[losses]: quick background -- --losses --seeds 600
+// test[lost-registration]: quick -- --losses --from 41709 --seeds 1
 // test[between]: quick background -- --between --seeds 1000
 // test[sick]: quick background -- --sick --seeds 200
 // test[replicas]: quick background -- --replicas --seeds 400

@@ -190,13 +190,14 @@ static void judge_forgotten(struct world *world, const char *uuid)
 }
 
 // A host may only be fenced when its machines with a deadline have stopped.
-static void judge_fence(struct world *world, const char *host, const struct host *sender)
+static void judge_fence(struct world *world, const char *host, const struct host *sender,
+                        bool is_registration)
 {
     for (int i = 0; i < PROCESSES; i++) {
         const struct process *process = &world->processes[i];
         if (process->phase != PROCESS_FREE && process->in_guest && !process->paused &&
             !process->unbounded && strcmp(world->hosts[process->host].name, host) == 0 &&
-            !losses_excuse_fence(sender, process))
+            !losses_excuse_fence(sender, process, is_registration))
             world_fail(world, "%s is fenced while machine %d runs there", host, process->machine);
     }
 }
@@ -221,7 +222,7 @@ static enum change_outcome commit(struct world *world, const struct change *chan
             continue; // a revocation, or its end
         world->fences += put->value.host_status.fenced;
         // A registration ends the last incarnation, too.
-        judge_fence(world, put->key.name, sender);
+        judge_fence(world, put->key.name, sender, !put->value.host_status.fenced);
     }
     for (unsigned i = 0; i < change->put_count; i++)
         if (change->puts[i].key.kind == RECORD_TOMBSTONE && change->puts[i].remove)

@@ -544,9 +544,10 @@ bool losses_have_taken(const struct host *host, const struct request *renewal,
                        const struct sim_target *target);
 // Whether hosts refuse an operator's fence, because it could rest on a lost change.
 bool losses_refuse_fence(const struct world *world);
-// Whether a fence may find this process running: its sender can't know of the loss yet, and the
+// Whether a fence or registration may find this process running: the change needn't wait, and the
 // process stops before any host may start a machine again.
-bool losses_excuse_fence(const struct host *sender, const struct process *process);
+bool losses_excuse_fence(const struct host *sender, const struct process *process,
+                         bool is_registration);
 // An answer has arrived. Returns false if the host doesn't take it.
 bool losses_accept(struct host *host, struct request *request);
 // Whether a machine without a deadline may run twice, because its host had no contact with the
