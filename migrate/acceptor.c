@@ -2,7 +2,6 @@
 
 #include <errno.h>
 #include <fcntl.h>
-#include <netinet/in.h>
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -11,6 +10,7 @@
 
 #include "base/clock.h"
 #include "base/log.h"
+#include "base/net/pending_clients.h"
 #include "migrate/target_internal.h"
 
 enum {
@@ -25,8 +25,6 @@ enum {
 
 struct pending {
     struct channel channel; // fd -1: free
-    struct in6_addr from;
-    uint64_t since_ns;
     bool secured;
     size_t length; // bytes of the frame received so far
     uint8_t frame[FRAME_HEADER_SIZE + HELLO_SIZE];
@@ -38,6 +36,7 @@ struct acceptor {
     uint64_t accept_ns;   // accept no connection before this time
     struct log_limit log; // any client can cause these lines
     struct pending pending[CONNECTIONS_LIMIT];
+    struct pending_client clients[CONNECTIONS_LIMIT]; // one for each of `pending`
 };
 
 struct acceptor *acceptor_create(int listen_fd, const struct migration_target_params *params)
@@ -79,47 +78,10 @@ static void acceptor_refuse(struct acceptor *g, struct pending *pending, const c
     if (answer)
         target_send_text(&pending->channel, MIGRATE_REFUSE, answer);
     channel_close(&pending->channel);
+    g->clients[pending - g->pending].since_ns = 0;
 }
 
 // ---- new connections ----
-
-static void take_address(const struct sockaddr_storage *address, struct in6_addr *out)
-{
-    *out = (struct in6_addr){0};
-    if (address->ss_family == AF_INET6)
-        *out = ((const struct sockaddr_in6 *)address)->sin6_addr;
-    else if (address->ss_family == AF_INET)
-        memcpy(out, &((const struct sockaddr_in *)address)->sin_addr, sizeof(struct in_addr));
-}
-
-static unsigned count_from(const struct acceptor *g, const struct in6_addr *from)
-{
-    unsigned count = 0;
-    for (unsigned i = 0; i < CONNECTIONS_LIMIT; i++)
-        count += memcmp(&g->pending[i].from, from, sizeof(*from)) == 0;
-    return count;
-}
-
-// Returns a free slot. If there is none, closes the oldest connection of the address that has the
-// most.
-static struct pending *acceptor_find_slot(struct acceptor *g)
-{
-    struct pending *worst = NULL;
-    unsigned most = 0;
-    for (unsigned i = 0; i < CONNECTIONS_LIMIT; i++) {
-        struct pending *one = &g->pending[i];
-        if (one->channel.fd < 0)
-            return one;
-        unsigned count = count_from(g, &one->from);
-        // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): `count` is at least 1
-        if (count > most || (count == most && one->since_ns < worst->since_ns)) {
-            most = count;
-            worst = one;
-        }
-    }
-    acceptor_refuse(g, worst, "too many idle connections", NULL);
-    return worst;
-}
 
 static void accept_one(struct acceptor *g)
 {
@@ -136,9 +98,12 @@ static void accept_one(struct acceptor *g)
         g->accept_ns = clock_monotonic_ns() + ACCEPT_PAUSE;
         return;
     }
-    struct pending *pending = acceptor_find_slot(g);
-    *pending = (struct pending){.since_ns = clock_monotonic_ns(), .secured = !g->params.tls};
-    take_address(&address, &pending->from);
+    const unsigned slot = pending_clients_choose_slot(g->clients, CONNECTIONS_LIMIT);
+    struct pending *pending = &g->pending[slot];
+    if (pending->channel.fd >= 0)
+        acceptor_refuse(g, pending, "too many idle connections", NULL);
+    *pending = (struct pending){.secured = !g->params.tls};
+    g->clients[slot] = pending_client_from((struct sockaddr *)&address);
     channel_adopt(&pending->channel, fd);
     channel_set_limit(&pending->channel, SENDING_LIMIT);
     if (g->params.tls && channel_begin_tls(&pending->channel, g->params.tls) < 0)
@@ -246,7 +211,7 @@ static void drop_late(struct acceptor *g)
     uint64_t now = clock_monotonic_ns();
     for (unsigned i = 0; i < CONNECTIONS_LIMIT; i++) {
         struct pending *pending = &g->pending[i];
-        if (pending->channel.fd >= 0 && now - pending->since_ns > HANDSHAKE_LIMIT)
+        if (pending->channel.fd >= 0 && now - g->clients[i].since_ns > HANDSHAKE_LIMIT)
             acceptor_refuse(g, pending, "timed out waiting for HELLO", NULL);
     }
     if (g->accept_ns && now >= g->accept_ns)
@@ -273,6 +238,7 @@ int acceptor_next(struct acceptor *g, uint64_t until_ns, int stop_fd, struct cha
                 continue;
             *channel = pending->channel;
             pending->channel = (struct channel){.fd = -1};
+            g->clients[i].since_ns = 0;
             channel_end_handshake(channel);
             return 1;
         }

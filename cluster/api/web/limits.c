@@ -2,7 +2,7 @@
 
 #include <string.h>
 
-#include "cluster/store/net/connection.h"
+#include "base/net/pending_clients.h"
 
 void limits_init(struct limits *limits, unsigned connections)
 {
@@ -20,7 +20,7 @@ static bool limits_is_free(const struct limits_address *address)
 
 // Finds the address's entry, or reuses the least recently used entry.
 static struct limits_address *
-limits_find(struct limits *limits, const uint8_t network[CONNECTION_NETWORK_SIZE], uint64_t now_ns)
+limits_find(struct limits *limits, const uint8_t network[CLIENT_NETWORK_SIZE], uint64_t now_ns)
 {
     struct limits_address *oldest = NULL;
     for (int i = 0; i < LIMITS_ADDRESSES; i++) {
@@ -42,8 +42,8 @@ limits_find(struct limits *limits, const uint8_t network[CONNECTION_NETWORK_SIZE
 struct limits_address *limits_admit(struct limits *limits, const struct sockaddr *address,
                                     uint64_t now_ns)
 {
-    uint8_t network[CONNECTION_NETWORK_SIZE];
-    connection_network_of(address, network);
+    uint8_t network[CLIENT_NETWORK_SIZE];
+    client_network_of(address, network);
     struct limits_address *one = limits_find(limits, network, now_ns);
     if (!one)
         return NULL;

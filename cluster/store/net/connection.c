@@ -9,6 +9,7 @@
 #include "base/control/local_socket.h"
 #include "base/crc32c.h"
 #include "base/net/host_port.h"
+#include "base/net/pending_clients.h"
 #include "base/net/resolve.h"
 #include "base/net/tcp.h"
 #include "cluster/store/net/connection_internal.h"
@@ -559,19 +560,6 @@ void connection_format_address(const struct sockaddr *address, char text[CONNECT
              ntohs(port));
 }
 
-void connection_network_of(const struct sockaddr *address, uint8_t network[CONNECTION_NETWORK_SIZE])
-{
-    static const uint8_t mapped[12] = {[10] = 0xff, [11] = 0xff};
-    memset(network, 0, CONNECTION_NETWORK_SIZE);
-    if (address->sa_family == AF_INET) {
-        memcpy(network, mapped, sizeof(mapped));
-        memcpy(network + 12, &((const struct sockaddr_in *)address)->sin_addr, 4);
-    } else if (address->sa_family == AF_INET6) {
-        const uint8_t *bytes = ((const struct sockaddr_in6 *)address)->sin6_addr.s6_addr;
-        memcpy(network, bytes, memcmp(bytes, mapped, sizeof(mapped)) == 0 ? 16 : 8);
-    }
-}
-
 // Stores the peer's address, because the socket can no longer report it after it is closed.
 static void note_address(struct connection *c)
 {
@@ -654,10 +642,10 @@ static void count_unauthenticated(struct connection *c)
     struct connection_set *set = c->set;
     struct connection *first;
     struct sockaddr_storage address = {0};
-    uint8_t network[CONNECTION_NETWORK_SIZE];
+    uint8_t network[CLIENT_NETWORK_SIZE];
     int length = sizeof(address);
     uv_tcp_getpeername(&c->uv.tcp, (struct sockaddr *)&address, &length);
-    connection_network_of((struct sockaddr *)&address, network);
+    client_network_of((struct sockaddr *)&address, network);
     c->crowd = crc32c(0, network, sizeof(network)) % (sizeof(set->crowds) / sizeof(*set->crowds));
     c->is_unauthenticated = true;
     set->unauthenticated++;

@@ -32,7 +32,6 @@ enum {
     CONNECTION_INCOMING_MAX = 128 << 20,  // memory for all incomplete frames of a set
     CONNECTION_UNAUTHENTICATED_MAX = 256, // of a set, besides its `expected`
     CONNECTION_HANDSHAKES_NS = 4000000,   // in one iteration of the loop, for those that take turns
-    CONNECTION_NETWORK_SIZE = 16,
 };
 
 struct connection;
@@ -127,10 +126,6 @@ bool connection_is_remote(const struct connection *connection);
 enum { CONNECTION_ADDRESS_TEXT = 64 };
 // Formats an IP address with its port: "192.0.2.1:80" or "[2001:db8::1]:80".
 void connection_format_address(const struct sockaddr *address, char text[CONNECTION_ADDRESS_TEXT]);
-// Writes the part of an IP address that identifies a client: all of IPv4, even if it is mapped into
-// IPv6, and the first 64 bits of IPv6, because one client can have all addresses behind them.
-void connection_network_of(const struct sockaddr *address,
-                           uint8_t network[CONNECTION_NETWORK_SIZE]);
 // Returns the peer's address, for logs, or "?" if it has none.
 const char *connection_peer_address(const struct connection *connection);
 // Replaces the owner and the callbacks. The previous owner gets no more calls.

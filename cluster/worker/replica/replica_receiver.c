@@ -2,6 +2,7 @@
 
 #include <fcntl.h>
 #include <signal.h>
+#include <sys/mman.h>
 #include <sys/param.h>
 #include <sys/prctl.h>
 #include <sys/wait.h>
@@ -11,6 +12,7 @@
 #include "base/clock.h"
 #include "base/files/file_range.h"
 #include "base/json_fields.h"
+#include "base/net/pending_clients.h"
 #include "base/retry.h"
 #include "base/wait_ready.h"
 #include "cluster/worker/replica/replica_files.h"
@@ -20,13 +22,23 @@
 
 enum {
     RECEIVERS_LIMIT = 1024,
+    PENDING_LIMIT = 256, // receivers whose senders haven't authenticated
     HELLO_SECONDS = 10,
     JOB_CHECK_SECONDS = 10,
     BIND_PAUSE_MS = 1000,
     BLOCKS_IN_FRAME = REPLICA_PAYLOAD_LIMIT / DIRTY_BLOCK_SIZE,
 };
 
+struct replica_listener {
+    int fd;
+    const json_t *job;
+    unsigned receivers;
+    struct pending_client *pending; // shared memory, in which each receiver frees its own slot
+    pid_t pids[PENDING_LIMIT];      // the last receiver that had each slot
+};
+
 struct replica_receiver {
+    struct pending_client *slot;
     struct replica_link link;
     struct replica_job job;
     struct replica_files replica;
@@ -65,6 +77,7 @@ static int replica_receiver_admit(struct replica_receiver *receiver, const json_
         !json_equal(json_object_get(job, "contents"), json_object_get(hello, "contents")) ||
         !replica_job_claim(&receiver->job, true))
         return error_set(err, EAGAIN, "ferryd isn't ready to receive this replica yet");
+    receiver->slot->since_ns = 0;
     if (replica_files_open(&receiver->replica, job, err))
         return -err->code;
     replica_link_queue_json(link, REPLICA_REPLY, json_object());
@@ -133,13 +146,14 @@ static int replica_receiver_handle(struct replica_receiver *receiver,
     }
 }
 
-static void replica_receiver_serve(int fd, const json_t *listener)
+static void replica_receiver_serve(int fd, const json_t *listener, struct pending_client *slot)
 {
     static struct replica_receiver receiver;
     struct replica_link *link = &receiver.link;
     struct replica_frame frame;
     struct error err = {0};
     link->stream.fd = fd;
+    receiver.slot = slot;
     if (replica_link_secure(link, listener, true, &err))
         return;
     const bool is_admitted = replica_receiver_admit(&receiver, listener, &err) == 0;
@@ -156,16 +170,39 @@ static void replica_receiver_serve(int fd, const json_t *listener)
         continue;
 }
 
-// Returns the number of receivers that it started.
-static unsigned replica_receiver_accept(int listener, const json_t *job)
+static void replica_listener_accept(struct replica_listener *listener)
 {
-    auto_close int fd = accept4(listener, NULL, NULL, SOCK_CLOEXEC | SOCK_NONBLOCK);
-    const pid_t pid = fd < 0 ? -1 : fork();
-    if (pid != 0)
-        return pid > 0;
-    close(listener);
-    replica_receiver_serve(fd, job);
-    _exit(0);
+    struct sockaddr_storage address = {0};
+    auto_close int fd = accept4(listener->fd, (struct sockaddr *)&address,
+                                &(socklen_t){sizeof(address)}, SOCK_CLOEXEC | SOCK_NONBLOCK);
+    if (fd < 0)
+        return;
+    const unsigned i = pending_clients_choose_slot(listener->pending, PENDING_LIMIT);
+    if (listener->pending[i].since_ns)
+        kill(listener->pids[i], SIGKILL);
+    listener->pending[i] = pending_client_from((struct sockaddr *)&address);
+    listener->pids[i] = fork();
+    if (listener->pids[i] == 0) {
+        close(listener->fd);
+        replica_receiver_serve(fd, listener->job, &listener->pending[i]);
+        _exit(0);
+    }
+    if (listener->pids[i] < 0)
+        listener->pending[i].since_ns = 0;
+    else
+        listener->receivers++;
+}
+
+// Blocks while the number of receivers is at its limit.
+static void replica_listener_reap(struct replica_listener *listener)
+{
+    pid_t pid;
+    while ((pid = waitpid(-1, NULL, listener->receivers < RECEIVERS_LIMIT ? WNOHANG : 0)) > 0) {
+        listener->receivers--;
+        for (unsigned i = 0; i < PENDING_LIMIT; i++)
+            if (listener->pids[i] == pid)
+                listener->pending[i].since_ns = 0;
+    }
 }
 
 // Waits for a free port, because if this process exited, the agent would keep starting new ones.
@@ -193,17 +230,20 @@ int replica_receiver_listen(json_t *request, struct error *err)
     if (replica_job_open(&job, json_field_text(request, "runtime_dir"), REPLICA_LISTENER, "") ||
         !replica_job_claim(&job, false))
         return 0;
-    auto_close int listener = replica_receiver_bind(&job, &address, err);
-    if (listener < 0)
-        return listener;
-    fcntl(listener, F_SETFL, O_NONBLOCK);
+    auto_close int fd = replica_receiver_bind(&job, &address, err);
+    if (fd < 0)
+        return fd;
+    struct replica_listener listener = {.fd = fd, .job = job.request};
+    listener.pending = mmap(NULL, PENDING_LIMIT * sizeof(*listener.pending), PROT_READ | PROT_WRITE,
+                            MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    if (listener.pending == MAP_FAILED)
+        return error_set_errno(err, errno, "cannot listen for replicas");
+    fcntl(fd, F_SETFL, O_NONBLOCK);
     replica_job_report(&job, json_pack("{s:i}", "port", channel_address_port(&address)));
-    for (unsigned receivers = 0; replica_job_is_current(&job);) {
-        while (waitpid(-1, NULL, receivers < RECEIVERS_LIMIT ? WNOHANG : 0) > 0)
-            receivers--;
-        if (wait_ready(listener, POLLIN, clock_monotonic_ns() + JOB_CHECK_SECONDS * NSEC_PER_SEC) ==
-            0)
-            receivers += replica_receiver_accept(listener, job.request);
+    while (replica_job_is_current(&job)) {
+        replica_listener_reap(&listener);
+        if (wait_ready(fd, POLLIN, clock_monotonic_ns() + JOB_CHECK_SECONDS * NSEC_PER_SEC) == 0)
+            replica_listener_accept(&listener);
     }
     return 0;
 }
