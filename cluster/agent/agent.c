@@ -753,6 +753,8 @@ static enum agent_action agent_step_machine(struct step *s)
         strcmp(s->owner->holder.host, s->self->host) == 0 &&
         agent_replica_needs_last_update(s->view, entry))
         return agent_step_stopped_replica(s);
+    if (agent_replica_is_damaged(s))
+        return agent_lapse_replica(s);
     if (!mine)
         return step_foreign(s);
     return s->owner->stage == OWNER_ASSIGNED ? step_assigned(s) : step_started(s);

@@ -70,14 +70,15 @@ struct local_view {
     uint32_t protection;            // for struct disk_record
     bool has_shared_disks;          // it has writable disks in other directories (storage_proofs.h)
     char proofs[DISK_PROOFS_SIZE];  // this host's proofs for them; "": not known yet
-    bool awaits_storage;            // the directory of a new disk is being marked and proved
-    bool is_tidying;                // stale disk copies are being removed (stale_copies.h)
-    bool ran;                       // the guest has started running
-    bool has_booted;                // with `ran`: the guest hasn't continued from saved memory
-    bool migrating;                 // its migration has started, and hasn't failed
-    bool unprepared;                // with LOCAL_NONE: its disk doesn't exist yet (preparation.h)
-    bool has_files;     // with LOCAL_NONE: a deleted machine still has files (preparation.h)
-    enum local_end end; // with LOCAL_NONE
+    bool is_missing_file; // a pool is missing one of its files, or a disk of its exact replica
+    bool awaits_storage;  // the directory of a new disk is being marked and proved
+    bool is_tidying;      // stale disk copies are being removed (stale_copies.h)
+    bool ran;             // the guest has started running
+    bool has_booted;      // with `ran`: the guest hasn't continued from saved memory
+    bool migrating;       // its migration has started, and hasn't failed
+    bool unprepared;      // with LOCAL_NONE: its disk doesn't exist yet (preparation.h)
+    bool has_files;       // with LOCAL_NONE: a deleted machine still has files (preparation.h)
+    enum local_end end;   // with LOCAL_NONE
     // With LOCAL_NONE: this host has pressed the power button, so the end wasn't the guest's
     // choice.
     bool has_stopped_on_request;

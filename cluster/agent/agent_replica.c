@@ -137,6 +137,22 @@ enum agent_action agent_step_stopped_replica(struct step *s)
 
 // ---- on the replica's host ----
 
+bool agent_replica_is_damaged(const struct step *s)
+{
+    const struct owner_record *owner = s->owner;
+    // Without the holder, the record is the only evidence that a remounted replica is exact.
+    return s->local->is_missing_file && !s->self->over && owner->stage == OWNER_NONE &&
+           owner->replica.state == REPLICA_EXACT &&
+           strcmp(owner->replica.host, s->self->host) == 0 &&
+           !replica_holder_is_lost(s->view, owner);
+}
+
+enum agent_action agent_lapse_replica(struct step *s)
+{
+    replica_lapse(&agent_change_owner(s)->replica);
+    return agent_commit(s);
+}
+
 bool agent_starts_from_replica(const struct machine_entry *entry, const char *host)
 {
     const struct owner_record *owner = &entry->owner;

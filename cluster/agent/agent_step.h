@@ -52,5 +52,9 @@ enum agent_action agent_step_deadline(struct step *s);
 bool agent_replica_limits_process(const struct step *s);
 // The holder's step for a machine for which agent_replica_needs_last_update() holds.
 enum agent_action agent_step_stopped_replica(struct step *s);
+// Whether this host has lost a disk of an exact replica that the holder can send again.
+bool agent_replica_is_damaged(const struct step *s);
+// Records that the replica is behind, which makes the holder update it.
+enum agent_action agent_lapse_replica(struct step *s);
 // Makes this host the holder, in the change that starts the machine from its replica.
 void agent_take_over_replica(const struct step *s, struct owner_record *owner);

@@ -66,6 +66,14 @@ static void host_storage_learn_hosts(struct host_storage *storage, const struct 
     storage->publishes_survey = publishes;
 }
 
+// Nothing else reads an exact replica until the machine starts, so its disks are checked here.
+static bool host_storage_keeps_replica(const struct machine_entry *entry, const char *host)
+{
+    const struct owner_record *owner = &entry->owner;
+    return owner->stage == OWNER_NONE && owner->replica.state == REPLICA_EXACT &&
+           strcmp(owner->replica.host, host) == 0;
+}
+
 // Adds the files that one of the machine's configurations has in this host's pools, and sets
 // `needed` to the names of those that should already exist.
 static void host_storage_list_files(json_t *files, json_t *needed, const struct record_view *all,
@@ -79,6 +87,8 @@ static void host_storage_list_files(json_t *files, json_t *needed, const struct 
     for (const struct resource *one = where.resources; one < where.resources + where.count; one++) {
         const json_t *pool = whereabouts_pool_of(facts, one->name);
         char path[PATH_MAX];
+        if (one->kind != RESOURCE_DISK && host_storage_keeps_replica(entry, host))
+            continue;
         if (!pool || json_object_get(pool, "type") || facts_resolve(facts, one->name, path, NULL))
             continue;
         json_t *file = json_pack("{s:s, s:s}", "key", storage_key_of(pool).text, "path", path);
@@ -106,7 +116,7 @@ static json_t *host_storage_learn_machine(const struct host_storage *storage,
                                           const json_t *facts)
 {
     if (!entry->machine.mod || entry->tombstone.mod ||
-        (strcmp(entry->owner.host, host) != 0 &&
+        (strcmp(entry->owner.host, host) != 0 && !host_storage_keeps_replica(entry, host) &&
          strcmp(whereabouts_holder(&entry->owner), host) != 0))
         return NULL;
     const uint64_t version = entry->machine.mod + entry->owner.mod;

@@ -123,6 +123,11 @@ static int named_file_check(struct file_search *search, const struct resource *f
                          "file not found on host '%s'. Copy the file to that host, or select "
                          "another host with --host",
                          host);
+    // An existing overlay can't change its base, so it remains usable.
+    if (state == FILE_CLAIMED && file->kind == RESOURCE_BASE && !(search->found >> file->disk & 1))
+        return error_set(err, EINVAL,
+                         "it's a machine's disk, so starting or deleting that machine would "
+                         "corrupt the overlay. Use `ferry clone`, or base the overlay on a copy");
     if (disk && state != FILE_MISSING)
         search->found |= UINT32_C(1) << file->disk;
     if (state == FILE_QCOW2 && disk && !disk->base && !disk->is_raw)

@@ -25,7 +25,8 @@ check "it isn't deleted with a disk that another machine has got" refuses "share
 quiet on 1 vm delete new --wait
 ln -s "all/$linked" "$work/link"
 require "other machines name its volumes by other paths" create new --host h1 --stopped --disk "$work/all/$written"
-create reader --stopped --disk "$work/link,ro" --disk "$work/overlay,base=$work/all/$base"
+check "a machine's disk can't become a base image" refuses "it's a machine's disk" create reader --disk "all:reader.ov,base=all:$base"
+unclaimed "$work/all/$base" create reader --stopped --disk "$work/link,ro" --disk "$work/overlay,base=$work/all/$base"
 require "and so does one of the host's own" quiet on 1 run "$guest" --name local -d --memory 32M --append test=idle --disk "$work/all/$lent,ro"
 quiet on 1 kill local
 check "it is deleted" eval 'on 1 vm delete old --wait >"$work/said" 2>&1'
@@ -38,7 +39,7 @@ check "disk rm knows the host's own machines, too" refuses "machine 'local' \(is
 
 create gold --host h1 --wait --disk all:1M --disk all:1M && quiet on 1 kill gold
 unused=$(volume gold 0) base=$(volume gold 1)
-require "a machine has an overlay" create thin --host h2 --wait --disk "all:thin.ov,base=all:$base"
+require "a machine has an overlay" unclaimed "$work/all/$base" create thin --host h2 --wait --disk "all:thin.ov,base=all:$base"
 quiet on 1 kill thin && quiet on 1 set thin --remove disk0
 check "a start doesn't write to the base of a detached overlay" refuses "backing file for 'thin.ov'" on 1 start gold
 quiet on 1 rm gold --force --yes

@@ -107,7 +107,7 @@ check "a machine isn't deleted with a disk that another one reads" refuses "shar
 # ---- bases ----
 truncate -s 1M "$work/all/base.img"
 create golden --disk all:base.img && stop golden
-require "a machine has an overlay" create thin --disk all:thin.img,base=all:base.img
+require "a machine has an overlay" unclaimed "$work/all/base.img" create thin --disk all:thin.img,base=all:base.img
 stop thin
 check "the base's former writer doesn't start" refuses "would corrupt a disk used by machine 'thin'" on 1 vm start golden
 check "and no other machine gets the base" refuses "would corrupt" on 1 vm set reader --disk all:base.img
@@ -206,7 +206,7 @@ check "and changes nothing without it" has "own1/$last" later
 
 # ---- an old copy is a base image ----
 require "a template leaves a copy behind" eval 'create golden --disk own:golden.img,size=1M && migrate golden h2'
-require "on which an overlay is based" eval 'create child --disk own:child.img,base=own:golden.img && stop child'
+require "on which an overlay is based" eval 'unclaimed "$work/own1/golden.img" create child --disk own:child.img,base=own:golden.img && stop child'
 check "so the template can't return" refuses "backing file of 'child'" migrate golden h1
 check "and the overlay still starts" start child
 finish

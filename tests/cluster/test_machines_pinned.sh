@@ -90,6 +90,13 @@ check "or if the target has no kernel" on 1 migrate booted h1
 check "in which case it receives the new one" cmp "$own/boot/kernel" "$own.2/boot/kernel"
 quiet on 1 kill booted common stopped based
 
+nsenter --target "$(cat "$work/init2")" --mount --pid mount --no-mtab --bind "$own.2/boot" /boot
+mkdir "$work/boot1" && nsenter --target "$(cat "$work/init1")" --mount --pid mount --no-mtab --bind "$work/boot1" /boot
+require "a machine boots its host's kernel" create system /boot/kernel
+says "which a migration doesn't copy" 1 "*/boot/kernel*" on 1 migrate system h1
+check "because the target's boot loader would find it" test ! -e "$work/boot1/kernel"
+quiet on 1 rm --force --yes system
+
 head -c 8M /dev/urandom >"$own.2/large.iso"
 require "two machines have the same ISO" eval 'create slow "$guest" --disk "$own/large.iso,ro" &&
     create fast "$guest" --disk "$own/large.iso,ro" --disk near:imports/data.img,size=1M'

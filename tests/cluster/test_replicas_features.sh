@@ -47,7 +47,10 @@ backs_up() { on 1 backup db --to "$work/nas" --password-file "$work/password" &&
 check "backups work" eval 'backs_up && backs_up'
 check "a clone has no replica" eval 'quiet on 3 clone db --name twin && test "$(machine_field twin replica)" = null'
 quiet on 3 vm kill twin && quiet on 3 vm rm twin --wait
-check "a new disk is included" eval 'quiet on 3 set db --disk ssd:1M && await replica_is db current h2 && is_exact db h2'
+kill -STOP "$(listener_pid 2)"
+says "a new disk leaves the machine unprotected" 0 "*not protected*" on 3 set db --disk ssd:1M
+kill -CONT "$(listener_pid 2)"
+check "until the replica includes it" eval 'await replica_is db current h2 && is_exact db h2'
 restarts db h2
 
 # ---- migrations ----

@@ -59,6 +59,9 @@ host_boot 2
 await eval 'on 3 cluster storage --host h2 | grep -q "ssd: *missing"'
 require "the drive with a stopped machine's replica is replaced" await quiet on 3 cluster adopt-storage h2 ssd
 check "which creates the replica again" await eval 'replica_matches mail && replica_is mail exact h2'
+rm "$work/ssd2/$(machine_field mail 'description.disks[0].path' | sed 's/^ssd://')"
+kill -HUP "$(ferryd_pid 2)" # instead of waiting for the next check of the pool
+check "so does deleting one of the replica's disks" await eval 'replica_matches mail && replica_is mail exact h2'
 truncate -s 0 "$work/ssd1/$(machine_field mail 'description.disks[1].path' | sed 's/^ssd://')"
 on 3 start mail --timeout 5s >/dev/null 2>&1
 check "a truncated disk doesn't start" await eval 'machine_field mail reason | grep "disk1 is empty"'
@@ -99,5 +102,25 @@ check "while one worker keeps waiting for that port" await eval '[ "$(listeners)
 check "and the log says why" await grep -q "cannot receive replicas: .*in use" "$work/log4"
 kill "$squatter"
 check "the replica then becomes current there" await replica_is db current h4
+
+# Opens more idle connections than the listener can have receivers, and replaces each one that it closes.
+ip netns exec "$net-3" prlimit --nofile=2000 /usr/bin/python3 -c '
+import select, socket, sys
+poll, sockets = select.poll(), {}
+while True:
+    while len(sockets) < 1100:
+        one = socket.create_connection(("10.77.0.4", 7200))
+        sockets[one.fileno()] = one
+        poll.register(one, select.POLLIN)
+    print("flooded", flush=True)
+    for fd, _ in poll.poll()[:1]:
+        poll.unregister(fd)
+        sockets.pop(fd).close()
+' >"$work/flood" &
+flood=$!
+at_exit "kill $flood 2>/dev/null"
+require "a stranger floods the replica's port" await grep -q flooded "$work/flood"
+check "which doesn't hold up the replica" eval 'quiet on 3 stop db && await replica_is db exact h4'
+kill "$flood"
 invariant "no machine ran twice" check_traces
 finish

@@ -344,3 +344,12 @@ web_client() { # NAME ROLE
 front_pid() { # HOST
     pgrep -P "$(ferryd_pid "$1")" -x ferry-front
 }
+
+# Runs a command while a disk's epoch file is hidden, to base an overlay on that disk as 0.4.0 allowed.
+unclaimed() { # DISK COMMAND...
+    local epoch="$1.epoch" status=0
+    shift
+    mv "$epoch" "$epoch.hidden" || return
+    "$@" || status=$?
+    mv "$epoch.hidden" "$epoch" && return $status
+}

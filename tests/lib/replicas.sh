@@ -30,6 +30,10 @@ replica_is() { # NAME STATE HOST
 }
 runs_on() { machine_runs_with "$1" ".host == \"$2\"" 3; } # NAME HOST
 
+listener_pid() { # HOST
+    ip netns pids "$net-$1" | xargs ps -o pid=,comm= --sort=start_time | awk '$2 == "ferry-replica" { print $1; exit }'
+}
+
 # Prints a field from the guest's last line that has the key.
 records_field() { # NAME KEY FIELD
     on 3 vm logs "$1" | grep " records $2=" | tail -n 1 | sed -n "s/.* $3=\([0-9]*\).*/\1/p" | grep .

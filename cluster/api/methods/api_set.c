@@ -218,6 +218,20 @@ static int api_set_request_restart(struct api_call *call, const struct machine_e
     return r;
 }
 
+// Whether the changed configurations `now` and `next` have files that the replica doesn't.
+static bool api_set_outdates_replica(const struct api_call *call, const struct machine_entry *entry,
+                                     const struct machine_spec *now,
+                                     const struct machine_spec *next)
+{
+    auto_spec struct machine_spec before = {0};
+    if (entry->owner.replica.state == REPLICA_CURRENT)
+        return machine_spec_parse(&before, entry->machine.config_text, NULL) == 0 &&
+               now->config.disk_count > before.config.disk_count;
+    return entry->owner.replica.state == REPLICA_EXACT && entry->owner.stage == OWNER_NONE &&
+           !replica_holder_is_lost(&call->view, &entry->owner) &&
+           machine_config_differences(&now->config, &next->config) & CONFIG_FILES;
+}
+
 // Fills in call->changed, whose texts the change borrows.
 static int change_record(struct api_call *call, const struct machine_entry *entry,
                          const struct machine_spec *now, const struct machine_spec *next,
@@ -282,20 +296,19 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
     bool removed = stopped && usage_remove_disks(&entry->owner.usage, &now->config, &next->config,
                                                  call->disks, &call->disk_usage);
     call->usage = removed ? &call->disk_usage : NULL;
-    // The new configuration may name files that the replica needs another update for.
-    const bool updates_replica =
-        entry->owner.replica.state == REPLICA_EXACT &&
-        !replica_holder_is_lost(&call->view, &entry->owner) &&
-        machine_config_differences(&now->config, &next->config) & CONFIG_FILES;
-    if (stopped && (removed || updates_replica || new_disks != entry->owner.new_disks)) {
-        struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
-        *owner = entry->owner;
+    const bool lapses = api_set_outdates_replica(call, entry, now, next);
+    // usage_follow() only accounts for a new size if the change has the owner record.
+    const bool changes_owner = stopped
+                                   ? removed || new_disks != entry->owner.new_disks
+                                   : after.cpus != before->cpus || after.memory != before->memory;
+    if (!changes_owner && !lapses)
+        return 0;
+    struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
+    *owner = entry->owner;
+    if (stopped)
         owner->new_disks = new_disks;
-        if (updates_replica)
-            replica_lapse(&owner->replica);
-    } else if (!stopped && (after.cpus != before->cpus || after.memory != before->memory)) {
-        change_put(change, RECORD_OWNER, entry->uuid)->owner = entry->owner; // for usage_follow()
-    }
+    if (lapses)
+        replica_lapse(&owner->replica);
     return 0;
 }
 
