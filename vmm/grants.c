@@ -14,6 +14,7 @@
 
 #include "base/cleanup.h"
 #include "base/net/net_reach.h"
+#include "base/text/shell.h"
 #include "devices/block/block_nbd.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/config/machine_size.h"
@@ -242,12 +243,10 @@ static void add_missing(struct missing *missing, const char *option, const char 
                         const char *value, const char *otherwise)
 {
     char one[300];
-    bool plain = true, printable = true;
-    for (const char *p = value; *p; p++) {
-        plain = plain && (isalnum((unsigned char)*p) || strchr("/._-+:,=@%", *p));
+    bool printable = true;
+    for (const char *p = value; *p; p++)
         printable = printable && *p >= ' ' && *p < 127 && *p != '\'';
-    }
-    const char *quote = plain ? "" : "'";
+    const char *quote = shell_is_plain(value) ? "" : "'";
     int n = printable
                 ? snprintf(one, sizeof(one), " --%s %s%s%s%s", option, quote, id, value, quote)
                 : snprintf(one, sizeof(one), " --%s %s%s", option, id, otherwise);

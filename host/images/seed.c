@@ -14,6 +14,7 @@
 #include "base/files/file_range.h"
 #include "base/text/base64.h"
 #include "base/text/hex.h"
+#include "base/text/shell.h"
 #include "devices/net/net_mac.h"
 #include "host/images/iso9660.h"
 
@@ -132,13 +133,8 @@ static json_t *make_configuration(const struct seed *seed)
 // Appends `text` as one word of a shell's command, with `before` in front of it.
 static void seed_add_word(FILE *script, const char *before, const char *text)
 {
-    fprintf(script, "%s'", before);
-    for (; *text; text++)
-        if (*text == '\'')
-            fputs("'\\''", script);
-        else
-            fputc(*text, script);
-    fputc('\'', script);
+    fputs(before, script);
+    shell_print_word(script, text);
 }
 
 // Returns NULL if memory is exhausted.

@@ -6,6 +6,7 @@
 #include "base/cleanup.h"
 #include "base/json_fields.h"
 #include "base/text/message.h"
+#include "base/text/shell.h"
 #include "base/text/text_list.h"
 #include "base/units.h"
 #include "cluster/api/streams/daemon_client.h"
@@ -13,6 +14,7 @@
 #include "host/machines/disk_growth.h"
 #include "host/machines/next_start.h"
 #include "host/machines/running_machine.h"
+#include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/vm.h"
@@ -258,8 +260,8 @@ static void info_print(const json_t *machine, const struct machine_config *now)
                                                   {0}};
     static const char *const lines[][2] = {{"Error:", "start_error"}, {"Waiting:", "waits"},
                                            {"Host:", "host"},         {"Failover:", "protection"},
-                                           {"Image:", "image"},       {"Restart:", "restart"},
-                                           {"Address:", "addresses"}};
+                                           {"Image:", "image"},       {"Command:", "saved_command"},
+                                           {"Restart:", "restart"},   {"Address:", "addresses"}};
     char text[TEXT_SIZE], size[32];
     const json_t *item;
     size_t i;
@@ -316,6 +318,22 @@ static void info_show(const struct common_options *common, json_t *machine, cons
         info_print(machine, now);
 }
 
+// Returns the command that each start runs as a new JSON string, or NULL if there is none.
+static json_t *info_describe_command(const char *runtime_dir, const char *name)
+{
+    struct saved_command command = {0};
+    auto_free char *text = NULL;
+    size_t size;
+    saved_command_read(runtime_dir, name, &command, &(struct error){0});
+    FILE *out = command.arguments ? open_memstream(&text, &size) : NULL;
+    for (size_t i = 0; out && command.arguments[i]; i++) {
+        fputs(i ? " " : "", out);
+        shell_print_word(out, command.arguments[i]);
+    }
+    saved_command_free(&command);
+    return out && fclose(out) == 0 ? json_string(text) : NULL;
+}
+
 static int info_here(const struct runtime_dir *dir, const char *name, void *opaque,
                      struct error *err)
 {
@@ -329,6 +347,7 @@ static int info_here(const struct runtime_dir *dir, const char *name, void *opaq
     if (r)
         return r;
     json_object_set_new(machine, "restart", json_string(machine_restart_names[saved.restart]));
+    json_object_set_new(machine, "saved_command", info_describe_command(common->runtime_dir, name));
     if (is_saved && !json_object_get(machine, "uptime_ms")) {
         info_show(common, machine, NULL, &saved, NULL);
         return 0;

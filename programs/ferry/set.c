@@ -467,7 +467,7 @@ static int set_apply(struct change *change, struct error *err)
                                                      : SET_AT_NEXT_START,
                        NULL, "restart %s", machine_restart_names[change->restart]);
     if (o->cpu_time)
-        set_report_add(change->report, set_effect_of(change, NULL), NULL, "CPU time");
+        set_report_add(change->report, set_effect_of(change, NULL), NULL, "CPU settings changed");
     set_report_devices(change);
     for (unsigned i = 0; i < o->edit_count && !r; i++)
         if (o->edits[i].resize)

@@ -48,7 +48,7 @@ check "and it runs" await machine_is web running
 weight() { # of the running process
     on "$1" vm stats web --format json | jq -r '.vcpus[0].weight'
 }
-check "the CPU weight changes while it runs" answers "^web: CPU time: effective now" on "$there" vm set web --cpu-weight 300
+check "the CPU weight changes while it runs" answers "^web: CPU settings changed: effective now" on "$there" vm set web --cpu-weight 300
 check "in its process" test "$(weight "$there")" = 300
 check "and another setting doesn't reset it" eval 'on "$there" vm set web --cpu-cap 150% && test "$(weight "$there")" = 300'
 check "a setting that the running machine refuses is an error" refuses "pinned to host CPU 200" \

@@ -33,7 +33,7 @@ check "the old disk is unplugged" quiet on 1 vm set web --remove disk0 --force
 check "and its replacement still waits" record_is '[.description, .next | [.disks[].id]] == [["disk2"], ["disk0", "disk2"]]'
 check "the API refuses a description that can't start" refuses "memory size 2 KiB" \
     on 1 cluster api vm.set name=web "revision=$(machine_field web revision)" 'next={"memory": 2048}'
-says "a refused change names the part that was made" 1 "web: CPU time: effective now*cannot apply all*" on 1 set web --cpu-weight 200 --memory 900G
+says "a refused change names the part that was made" 1 "web: CPU settings changed: effective now*cannot apply all*" on 1 set web --cpu-weight 200 --memory 900G
 check "a disk that replaces another gets its slot" restarts_with "disk0=3 disk2=6 net0=5"
 check "and its place in the list" record_is '.description.disks[0].path | endswith("/d.img")'
 quiet on 1 set web --remove disk0 --remove disk2 --force

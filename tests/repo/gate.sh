@@ -13,7 +13,7 @@ says "and is no description" 1 "*guest_hardware*" compiles 'machine_config_to_js
 says "a claim is no path" 1 "*struct claim*" compiles 'config->kernel = offer->disks[0].path'
 
 files_with() { grep -rlE --include='*.c' "$1" cluster host migrate programs vmm | LC_ALL=C sort; }
-says "only these files read claims" 0 "cluster/api/backups/restore.c
+says "only these files read claims" 0 "cluster/api/backups/restore_plan.c
 cluster/api/methods/api_inbound.c
 host/backups/backup_restore.c
 host/machines/incoming_files.c

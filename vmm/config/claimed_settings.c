@@ -1,6 +1,5 @@
 #include "vmm/config/claimed_settings.h"
 
-#include <ctype.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
@@ -8,6 +7,7 @@
 #include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/net/net_reach.h"
+#include "base/text/shell.h"
 #include "base/text/text_list.h"
 #include "base/units.h"
 #include "vmm/config/machine_config_internal.h"
@@ -163,7 +163,7 @@ int claimed_settings_apply(const struct claimed_settings *claims, config_members
 void config_mask_special_characters(char *text)
 {
     for (char *c = text; *c; c++)
-        if (!isalnum((unsigned char)*c) && !strchr("/._-+:,=@%", *c))
+        if (!shell_is_plain_character(*c))
             *c = '?';
 }
 

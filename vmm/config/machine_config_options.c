@@ -423,6 +423,9 @@ static int config_parse_port(struct published_port *port, const char *text, stru
     if (strcmp(port->protocol, "tcp") != 0 && strcmp(port->protocol, "udp") != 0)
         return error_set(err, EINVAL, "port '%s': the protocol must be tcp or udp", text);
     char *bracket = *spec == '[' ? strstr(spec, "]:") : NULL;
+    if (strstr(bracket ?: spec, "::") && (bracket || strchr(spec, '.')))
+        return error_set(err, EINVAL, "port '%s': specify a host port, as in 127.0.0.1:8080:80",
+                         text);
     char *colon = strchr(spec, ':');
     if (bracket) {
         port->spec++;

@@ -6,6 +6,7 @@
 #include <sys/param.h>
 
 #include "base/json_fields.h"
+#include "base/text/shell.h"
 #include "base/units.h"
 #include "cluster/agent/deadline.h"
 #include "cluster/api/ask_worker.h"
@@ -249,13 +250,11 @@ int api_vm_replica(struct api_call *call)
     return api_blame_caller(call, replica_check_stopped(&call->view, entry, &call->err));
 }
 
-#define SHELL_SAFE "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._/-"
-
 static json_t *api_replicas_describe_lost_disk(const char *host, const json_t *pool)
 {
     const char *file = json_field_text(pool, "lost_disk");
     // Operators choose these names, and root may paste the command into a shell.
-    const bool is_plain = !file[strspn(file, SHELL_SAFE)];
+    const bool is_plain = shell_is_plain(file);
     return json_sprintf("host '%s' still has disks from before a failover, which may have writes "
                         "that didn't reach the replica. Delete each one when you no longer need "
                         "it, starting with: ferry disk rm --host %s %s:%s",

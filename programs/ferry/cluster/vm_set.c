@@ -151,7 +151,7 @@ static int vm_set_cpu_time(struct vm_change *change, struct error *err)
     const int r = vm_set_call(change, "vm.cpu",
                               json_pack("{s:O}", "cpu_time", change->set->cpu_time), &result, err);
     if (!r)
-        set_report_add(change->report, vm_set_effect_of(result), NULL, "CPU time");
+        set_report_add(change->report, vm_set_effect_of(result), NULL, "CPU settings changed");
     return r;
 }
 

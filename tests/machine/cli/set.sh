@@ -21,7 +21,7 @@ says "which leaves the balloon alone" 0 "*target: 28 MiB*" ferry balloon small
 ferry rm --force small >/dev/null
 says "more than at the start doesn't" 0 "web: memory 48 MiB: effective at the next start*fixed size*" ferry set web --memory 48M
 says "but the guest gets back what the balloon has taken" 0 "*target: 32 MiB*" ferry balloon web
-says "CPU time" 0 "web: CPU time: effective now" ferry set web --cpu-weight 200 --cpu-cap 50%
+says "CPU time" 0 "web: CPU settings changed: effective now" ferry set web --cpu-weight 200 --cpu-cap 50%
 check "applies" has web '.cpu_time.weight == 200'
 if [ ! -e /sys/devices/system/cpu/cpu255 ]; then
     says "settings that the machine refuses" 1 "ferry set: *pinned to host CPU 255*" ferry set web --cpus 3 --cpu-affinity 255
@@ -113,7 +113,7 @@ check "concurrent commands wait for each other" sh -c "seq 4 | xargs -P 4 -I % f
 check "and all take effect" has holder '.disks | length == 4'
 
 unnamed=$(ferry run -d --kernel "$GUEST" --append test=disks --memory 32M 2>/dev/null)
-says "an unnamed machine is changed live" 0 "*CPU time: effective now (not saved)*disk0 added: effective now (not saved)*" \
+says "an unnamed machine is changed live" 0 "*CPU settings changed: effective now (not saved)*disk0 added: effective now (not saved)*" \
     ferry set "$unnamed" --cpu-weight 50 --disk "$work/loose,size=1M"
 says "and so are its disks" 0 "*disk0 size 2 MiB: effective now (not saved)*" ferry set "$unnamed" --disk-size +1M
 says "but it has no next start" 1 "*2 CPUs*requires a restart*" ferry set "$unnamed" --cpus 2 --remove disk0

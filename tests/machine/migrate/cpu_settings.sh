@@ -16,7 +16,7 @@ says "can't be changed while it migrates" 0 "*change CPU settings while a migrat
 check "but looked at" setting a '.weight == 300'
 check "cancel" at a ferry migrate m --cancel
 check "which has ended it" phase_is a m failed
-says "then it can" 0 "m: CPU time: effective now" at a ferry set m --cpu-weight 200
+says "then it can" 0 "m: CPU settings changed: effective now" at a ferry set m --cpu-weight 200
 use_fake_ssh
 check "it migrates" at a ferry migrate m b --downtime 10s --timeout 2m
 check "what was changed goes along" setting b '.weight == 200 and .vcpus["0"].cap == "90%" and .backend == "own"'

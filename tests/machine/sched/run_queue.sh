@@ -58,7 +58,7 @@ check "truncated: both run on" runs_on a b
 check "one logs it" await logged a "is unusable"
 check "and so does the other" await logged b "is unusable"
 says "both still exist" 0 "*running*running*" ferry ps
-says "and accept changes" 0 "a: CPU time: effective now" ferry set a --cpu-weight 300
+says "and accept changes" 0 "a: CPU settings changed: effective now" ferry set a --cpu-weight 300
 check "a new machine starts" spin c
 check "and runs as well" runs_on a b c
 for name in a b c; do ferry kill $name >/dev/null; done

@@ -103,12 +103,12 @@ says "doctor knows the backends" 0 "*cpu time*own scheduler (own)*" ferry doctor
 says "and what KVM does with halts and spinning" 0 "*halts *before a halted vCPU sleeps*spinning *[Pp][Aa][Uu][Ss][Ee]?loop*" ferry doctor
 
 # ---- changes ----
-says "shares of a running machine" 0 "*: CPU time: effective now" ferry set w100 --cpu-weight 400
+says "shares of a running machine" 0 "*: CPU settings changed: effective now" ferry set w100 --cpu-weight 400
 begin w100 w200 w400
 await_use w200 300
 share w100 w400 90 110 "count from then on"
 share w200 w400 45 55 "also for machines that had theirs before"
-says "and back" 0 "*: CPU time: effective now" ferry set w100 --cpu-weight 100
+says "and back" 0 "*: CPU settings changed: effective now" ferry set w100 --cpu-weight 100
 own late --cpu-weight 300
 begin w100 w200 w400 late
 await_use w100 300
@@ -195,7 +195,7 @@ ferry kill alone >/dev/null
 
 # ---- a machine without settings ----
 spin plain
-says "can get a cap later" 0 "*: CPU time: effective now" ferry set plain --cpu-cap 20%
+says "can get a cap later" 0 "*: CPU settings changed: effective now" ferry set plain --cpu-cap 20%
 begin plain
 capped plain 20
 ferry kill plain >/dev/null

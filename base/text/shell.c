@@ -1,0 +1,28 @@
+#include "base/text/shell.h"
+
+#include <ctype.h>
+#include <string.h>
+
+bool shell_is_plain_character(char c)
+{
+    return isalnum((unsigned char)c) || (c && strchr("/._-+:,=@%", c));
+}
+
+bool shell_is_plain(const char *text)
+{
+    while (shell_is_plain_character(*text))
+        text++;
+    return !*text;
+}
+
+void shell_print_word(FILE *out, const char *text)
+{
+    const char *quote = *text && shell_is_plain(text) ? "" : "'";
+    fputs(quote, out);
+    for (; *text; text++)
+        if (*text == '\'')
+            fputs("'\\''", out);
+        else
+            fputc(*text, out);
+    fputs(quote, out);
+}

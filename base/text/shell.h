@@ -1,0 +1,12 @@
+// Words for a POSIX shell, in scripts and in commands that users may paste.
+#pragma once
+
+#include <stdbool.h>
+#include <stdio.h>
+
+// Whether a shell takes the character literally, even without quotes.
+bool shell_is_plain_character(char c);
+// Whether that holds for all of `text`.
+bool shell_is_plain(const char *text);
+// Writes `text` as a single word, in quotes if it needs them.
+void shell_print_word(FILE *out, const char *text);
