@@ -37,3 +37,6 @@
 #define PHRASE_FREEZE             "freeze the file systems"
 #define PHRASE_OMITTED            "isn't in the backup"
 #define PHRASE_BACKUPS_INCOMPLETE "earlier backups may be incomplete"
+
+// How a source's report of a slow migration starts. ferryd inserts the destination after it.
+#define PHRASE_MIGRATING "migrating"

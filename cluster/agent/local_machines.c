@@ -755,9 +755,9 @@ static void describe_progress(const json_t *status, char text[RECORD_TEXT_SIZE])
     json_int_t rate = json_integer_value(json_object_get(status, "bytes_per_second"));
     if (json_is_false(json_object_get(status, "converging")))
         snprintf(text, RECORD_TEXT_SIZE,
-                 "migrating, but the transfer can't keep up with guest writes");
+                 PHRASE_MIGRATING ", but the transfer can't keep up with guest writes");
     else if (rate > 0 && left / rate >= 60)
-        snprintf(text, RECORD_TEXT_SIZE, "migrating, about %d minutes left",
+        snprintf(text, RECORD_TEXT_SIZE, PHRASE_MIGRATING ", about %d minutes left",
                  (int)(left / rate / 60) + 1);
 }
 

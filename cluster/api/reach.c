@@ -28,6 +28,9 @@ int reach_machine(struct api_call *call, const struct machine_entry *entry, json
     const struct owner_record *owner = &entry->owner;
     if (owner->stage != OWNER_STARTED || owner->offline) {
         json_decref(question);
+        if (entry->machine.desired == DESIRED_STOPPED && owner->home[0])
+            return api_refuse(call, EBUSY, "'%s' is stopped on host '%s'", entry->machine.name,
+                              owner->home);
         return api_refuse(call, EBUSY,
                           "'%s' isn't assigned to a host. For details, run: ferry vm explain %s",
                           entry->machine.name, entry->machine.name);

@@ -59,6 +59,7 @@ await is_ready
 waiting=$!
 is_copied() { result 1 | jq -e '.phase == "rounds"'; }
 await is_copied
+says "ferry vm ls shows the migration" 0 "*slow*migrating to 'h2'*" on 1 vm ls
 kill -INT $waiting
 wait $waiting
 check "Ctrl-C cancels its migration" grep -qz "'slow' is still running on 'h1'.*canceled" "$work/said"

@@ -72,7 +72,9 @@ check "a drain moves all of them" on 1 cluster drain h2 --wait
 check "and copies the read-only files" diff -r "$own" "$own.2"
 on 1 cluster undrain h2 >/dev/null
 check "a stopped machine migrates back to its files" on 1 migrate stopped h2 --offline
-check "and starts there" eval 'quiet on 1 start stopped && await runs_on stopped h2 false'
+says "it has no logs there yet" 1 "*no logs on host 'h2'*" on 1 logs stopped
+says "and its location is reported" 1 "*stopped on host 'h2'*" on 1 migrate stopped --status
+check "it starts there" eval 'quiet on 1 start stopped && await runs_on stopped h2 false'
 echo old >>"$own.2/boot/kernel"
 says "a different kernel on the target is an error" 1 "*boot/kernel' differs*move the destination's copy*" on 1 migrate booted h2
 rm "$own.2/boot/kernel"

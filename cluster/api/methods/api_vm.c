@@ -6,6 +6,7 @@
 
 #include "base/bytes.h"
 #include "base/json_fields.h"
+#include "base/text/phrases.h"
 #include "base/text/text_list.h"
 #include "base/utf8.h"
 #include "cluster/api/audit.h"
@@ -81,16 +82,28 @@ const struct machine_entry *api_find_machine(struct api_call *call)
 
 // ---- reading ----
 
-static const char *machine_reason(const struct machine_entry *entry, const char *state)
+// The result may be in `text`.
+static const char *machine_reason(const struct machine_entry *entry, const char *state,
+                                  char text[2 * RECORD_TEXT_SIZE])
 {
+    const char *reported = entry->state.reason;
     if (entry->is_unreadable)
         return UNREADABLE_REASON;
     if (strcmp(state, "unknown") == 0)
         return "its host isn't reporting (see `ferry cluster status`)";
+    // The source only reports the progress of a slow migration.
+    const size_t verb = strncmp(reported, PHRASE_MIGRATING, strlen(PHRASE_MIGRATING)) == 0
+                            ? strlen(PHRASE_MIGRATING)
+                            : 0;
+    if (migration_is_under_way(&entry->owner) && (verb || !reported[0])) {
+        snprintf(text, 2 * RECORD_TEXT_SIZE, PHRASE_MIGRATING " to '%s'%s",
+                 entry->owner.migration.target, reported + verb);
+        return text;
+    }
     // Once a machine is stopped, the reason why it was pending or lost is outdated.
     bool stale = strcmp(state, "stopped") == 0 && (strcmp(entry->state.state, "pending") == 0 ||
                                                    strcmp(entry->state.state, "lost") == 0);
-    return stale ? "" : entry->state.reason;
+    return stale ? "" : reported;
 }
 
 static json_t *machine_json(struct waits *waits, const struct machine_entry *entry)
@@ -101,6 +114,7 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
     const struct state_record *state = &entry->state;
     const char *now = machine_state_of(&waits->call->view, entry);
     const char *host = owner->offline ? "" : owner->host;
+    char reason[2 * RECORD_TEXT_SIZE];
     json_t *replica = api_replicas_describe(entry);
     return json_from_fields((struct json_field[]){
         {"name", json_string(machine->name)},
@@ -118,7 +132,7 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
         {"restart", json_string(cluster_restart_name(machine->restart))},
         {"ha", json_boolean(!machine->no_ha)},
         {"deadline", json_boolean(owner->stage == OWNER_STARTED && !owner->unbounded)},
-        {"reason", json_string(machine_reason(entry, now))},
+        {"reason", json_string(machine_reason(entry, now, reason))},
         {"since_ms", json_integer(state->since_ms)},
         {"restarts", json_integer(state->restarts)},
         {"keeps_deleted_disk", json_boolean(host[0] && state->keeps_deleted_disk)},
@@ -224,7 +238,7 @@ static void row_add_machine(struct byte_writer *rows, struct waits *waits,
     int length = sprintf(sizes, "%u %" PRIu64 " ", machine->cpus, machine->memory);
     byte_writer_bytes(rows, sizes, (size_t)length);
     const char *wait = deleted ? text : waits->text;
-    const char *reason = wait[0] ? wait : machine_reason(entry, state);
+    const char *reason = wait[0] ? wait : machine_reason(entry, state, text);
     if (verdict_is_bad(verdict.kind)) {
         row_add_field(rows, verdict_name(verdict.kind), ':');
         byte_writer_u8(rows, ' ');

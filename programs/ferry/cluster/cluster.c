@@ -251,7 +251,9 @@ static void cluster_add_host(struct table *table, const json_t *host)
 {
     char has[1000];
     table_add(table, "%s", output_text_of(host, "name"));
-    table_add(table, "%s", output_text_of(host, "state"));
+    const char *state = output_text_of(host, "state");
+    const bool is_draining = strcmp(state, "drained") == 0 && output_number_of(host, "machines");
+    table_add(table, "%s", is_draining ? "draining" : state);
     table_add(table, "%s", output_text_of(host, "role"));
     add_capacity(table, host);
     table_add(table, "%s", output_text_of(host, "version"));
@@ -430,7 +432,8 @@ static const struct subcommand cluster_drain = {
     .details = "Machines migrate two at a time, and disks in local pools are copied even if their "
                "machine is stopped. To see which machines remain and why, run `ferry vm ls`. With "
                "--wait, the command returns once the host is empty, or fails and explains why the "
-               "rest can't migrate.\n\n"
+               "rest can't migrate. Machines that were started with `ferry run` aren't part of the "
+               "cluster, so they stay on the host.\n\n"
                "The host also hands off store leadership, along with its vote if it's the only "
                "voter. A warning is printed if the store still depends on the host.",
     .examples = "# Empty a host before maintenance\n"

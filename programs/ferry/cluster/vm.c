@@ -17,6 +17,7 @@
 #include "programs/ferry/cluster/vm_replica.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
+#include "programs/ferry/guest/stop_signals.h"
 #include "programs/ferry/snapshots/disk_export.h"
 #include "programs/ferry/text/migration_progress.h"
 #include "programs/ferry/text/output.h"
@@ -186,6 +187,7 @@ static volatile sig_atomic_t interrupted;
 static void vm_on_interrupt(int number)
 {
     interrupted = 1;
+    signal(SIGINT, SIG_DFL);
 }
 
 static void vm_cancel_if_interrupted(const struct migration_watch *watch)
@@ -326,9 +328,8 @@ int vm_migrate(const struct vm_options *o, const char *name, json_t *params, str
         json_object_set_new(params, "to", json_string(o->host));
     if (o->offline)
         json_object_set_new(params, "offline", json_true());
-    const struct sigaction action = {.sa_handler = vm_on_interrupt, .sa_flags = SA_RESETHAND};
     if (!o->no_wait)
-        sigaction(SIGINT, &action, NULL);
+        stop_signals_catch(vm_on_interrupt);
     if (!r)
         r = daemon_call(&o->common, "vm.migrate", params, &result, err);
     else

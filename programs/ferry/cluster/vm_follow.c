@@ -18,9 +18,9 @@ static int vm_follow_here(const struct common_options *common, const json_t *mac
     if (r)
         return r;
     r = runtime_dir_is_alive(&dir, uuid) == -ENOENT
-            ? error_set(err, ESRCH,
-                        "machine '%s' hasn't started%s%s. For details, run: ferry vm explain %s",
-                        name, reason[0] ? ": " : "", reason, name)
+            ? error_refuse(err, "not-found", ESRCH,
+                           "machine '%s' hasn't started%s%s. For details, run: ferry vm explain %s",
+                           name, reason[0] ? ": " : "", reason, name)
             : here(&dir, uuid, opaque, err);
     runtime_dir_close(&dir);
     return r;
@@ -75,6 +75,11 @@ int vm_follow(const struct common_options *common, const char *name, json_t *que
     else if (!r)
         r = is_here ? vm_follow_here(common, machine, here, opaque, err)
                     : vm_follow_elsewhere(common, machine, question, elsewhere, opaque, err);
+    if (error_is(err, "not-found") && strcmp(output_text_of(machine, "state"), "stopped") == 0)
+        r = error_set(err, ESRCH,
+                      "'%s' has no logs on host '%s', because it hasn't run there since it "
+                      "arrived or the host rebooted",
+                      name, output_text_of(machine, "host"));
     if (!r && (json_is_true(json_object_get(question, "follow")) ||
                strcmp(output_text_of(question, "what"), "console") == 0))
         vm_follow_note_new_host(common, name, machine);

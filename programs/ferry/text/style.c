@@ -31,14 +31,14 @@ enum style style_of_state(const char *state)
         const char *state;
         enum style style;
     } styles[] = {
-        {"running", STYLE_GOOD},      {"alive", STYLE_GOOD},         {"starting", STYLE_WARNING},
-        {"pending", STYLE_WARNING},   {"paused", STYLE_WARNING},     {"drained", STYLE_WARNING},
-        {"unmanaged", STYLE_WARNING}, {"unreported", STYLE_WARNING}, {"deleting", STYLE_FAINT},
-        {"deleted", STYLE_FAINT},     {"stopped", STYLE_FAINT},      {"ended", STYLE_FAINT},
-        {"failed", STYLE_BAD},        {"lost", STYLE_BAD},           {"lease-lost", STYLE_BAD},
-        {"hung", STYLE_BAD},          {"stuck", STYLE_BAD},          {"dead", STYLE_BAD},
-        {"silent", STYLE_BAD},        {"unknown", STYLE_BAD},        {"unresponsive", STYLE_BAD},
-        {"crashed", STYLE_BAD},
+        {"running", STYLE_GOOD},     {"alive", STYLE_GOOD},        {"starting", STYLE_WARNING},
+        {"pending", STYLE_WARNING},  {"paused", STYLE_WARNING},    {"drained", STYLE_WARNING},
+        {"draining", STYLE_WARNING}, {"unmanaged", STYLE_WARNING}, {"unreported", STYLE_WARNING},
+        {"deleting", STYLE_FAINT},   {"deleted", STYLE_FAINT},     {"stopped", STYLE_FAINT},
+        {"ended", STYLE_FAINT},      {"failed", STYLE_BAD},        {"lost", STYLE_BAD},
+        {"lease-lost", STYLE_BAD},   {"hung", STYLE_BAD},          {"stuck", STYLE_BAD},
+        {"dead", STYLE_BAD},         {"silent", STYLE_BAD},        {"unknown", STYLE_BAD},
+        {"unresponsive", STYLE_BAD}, {"crashed", STYLE_BAD},
     };
     for (size_t i = 0; i < sizeof(styles) / sizeof(styles[0]); i++) {
         size_t length = strlen(styles[i].state);
