@@ -8,6 +8,7 @@
 #include "cluster/records/disk_users.h"
 #include "cluster/worker/cluster_disk.h"
 #include "cluster/worker/cluster_inventory.h"
+#include "devices/block/block_create.h"
 #include "host/disks/managed_disks.h"
 #include "host/pools/incoming_volumes.h"
 #include "host/pools/volumes.h"
@@ -27,8 +28,11 @@
 #define LIST(uuid, branch) "'list': [{'number': 0, 'uuid': '" uuid "', 'branch': " #branch "}]"
 #define USE(machine, members)                                                                      \
     "{'machine': '" machine "', 'path': 'p:web.img', 'file': '@', " members "}"
-#define WEBS_USE      USE(WEB, "'number': 0, 'local': true, 'writes': true")
-#define UNKNOWN_OWNER "{'machines': null, 'uses': []}"
+#define WEBS_USE         USE(WEB, "'number': 0, 'local': true, 'writes': true")
+#define UNKNOWN_OWNER    "{'machines': null, 'uses': []}"
+#define UNNAMED(members) "{'uses': [], 'machines': {'" WEB "': {" members "}}}"
+#define ATTACHED(uuid, epoch)                                                                      \
+    UNNAMED("'attached': ['" uuid "'], 'expected': {'record': {'epoch': " #epoch "}}")
 
 static struct uuid web;
 static struct error err;
@@ -135,6 +139,18 @@ static const struct {
     {KEPT, DISK_COPY_INCOMPLETE, .change = "{'uses': [], 'machines': {'" WEB "': {'busy': true}}}"},
     {ON_REQUEST, DISK_COPY_INCOMPLETE, .change = UNKNOWN_OWNER},
     {ON_REQUEST, DISK_COPY_OLD, .change = UNKNOWN_OWNER},
+    // The machine uses the disk under another path or pool name.
+    {KEPT, DISK_COPY_NONE, .change = ATTACHED(DISK, 5)},
+    {ON_REQUEST, DISK_COPY_NONE, .change = ATTACHED(DISK, 6)},
+    {ON_REQUEST, DISK_COPY_NONE, .change = ATTACHED(DB, 5)},
+    {KEPT, DISK_COPY_NONE, .change = UNNAMED("'unresolved': {':web.img': true}")},
+    // The file is a replica, or used to be one.
+    {KEPT, DISK_COPY_REPLICA, .change = EXPECTED("'replica': true")},
+    {KEPT, DISK_COPY_REPLICA, .change = EXPECTED("'restored': true")},
+    {ON_REQUEST, DISK_COPY_REPLICA, .change = RECORD("'epoch': 3")},
+    {ON_REQUEST, DISK_COPY_REPLICA, .change = UNNAMED("'expected': {'replica': true}")},
+    {PRUNED, DISK_COPY_REPLICA, .change = RECORD(LIST(DISK, 4))},
+    {PRUNED, DISK_COPY_OLD, .change = EXPECTED("'replica': true")},
     // Nothing says that ferry has made the file.
     {KEPT, DISK_COPY_OLD, .step = {EPOCH_FILE, SCENE_GONE}},
     {KEPT, DISK_COPY_OLD, .step = {EPOCH_FILE, "damaged"}},
@@ -165,6 +181,34 @@ START_TEST(a_copy_is_deleted_only_with_proof_or_on_request)
     ask("remove", false, change);
     ck_assert_int_eq(scene_has("@"), deletions[_i].fate > ON_REQUEST);
     ck_assert(scene_has("@") || !scene_has(EPOCH_FILE));
+}
+END_TEST
+
+START_TEST(the_base_of_an_overlay_is_never_deleted)
+{
+    leave_copy(DISK_COPY_OLD);
+    ck_assert_int_eq(block_create(scene_path("pool/top.img"), scene_path("@"), 0, false, &err), 1);
+    ck_assert_int_eq(ask("prune", true, NULL), 0);
+    ck_assert_int_eq(ask("remove", false, NULL), -EBUSY);
+    ck_assert(scene_has("@"));
+}
+END_TEST
+
+static const struct {
+    bool is_pruned;
+    const char *change;
+} limited_prunes[] = {
+    {true, "{'action': 'prune'}"},
+    {false, "{'action': 'prune', 'path': 'p:other.img'}"},
+    {false, "{'action': 'prune', 'dry_run': true}"},
+};
+
+START_TEST(a_prune_only_deletes_what_it_was_asked_to)
+{
+    leave_copy(DISK_COPY_OLD);
+    json_auto_t *request = make_request(limited_prunes[_i].change), *result = NULL;
+    ck_assert_int_eq(cluster_inventory_ask(request, &result, &err), 0);
+    ck_assert_int_eq(!scene_has("@"), limited_prunes[_i].is_pruned);
 }
 END_TEST
 
@@ -225,11 +269,15 @@ START_TEST(the_agent_deletes_only_copies_of_failed_migrations)
 {
     const struct disk_facts unfinished = {.state = DISK_STATE_INCOMPLETE, .made_by_ferry = true};
     const struct disk_evidence undecided = {.copy = DISK_COPY_UNDECIDED},
+                               migrated = {.copy = DISK_COPY_UNDECIDED, .epoch = 2},
+                               incomplete = {.copy = DISK_COPY_INCOMPLETE},
                                old = {.copy = DISK_COPY_OLD};
     const struct disk_expectation other = {.record.epoch = 2},
                                   replica = {.record.epoch = 2, .is_replica = true};
     ck_assert(disk_evidence_is_stale_copy(&undecided, &other, &unfinished));
     ck_assert(!disk_evidence_is_stale_copy(&undecided, &replica, &unfinished));
+    ck_assert(disk_evidence_is_stale_copy(&incomplete, &replica, &unfinished));
+    ck_assert(disk_evidence_is_stale_copy(&migrated, &replica, &unfinished));
     ck_assert(!disk_evidence_is_stale_copy(&old, &other, &unfinished));
     ck_assert(!disk_evidence_is_stale_copy(&undecided, &other, &(struct disk_facts){0}));
 }
@@ -309,6 +357,35 @@ START_TEST(snapshots_are_pruned_only_if_another_host_has_them)
     ck_assert(ask("prune", false, snapshots[_i].change) == 0 && scene_has(SNAPSHOTS));
     ck_assert_int_eq(ask("prune", true, snapshots[_i].change), 0);
     ck_assert_int_eq(!scene_has(SNAPSHOTS), snapshots[_i].is_pruned);
+}
+END_TEST
+
+// The machine runs on this host.
+static const struct {
+    bool is_stranded;
+    const char *change;
+} homes[] = {
+    {.is_stranded = false},
+    {true, "{'uses': []}"},
+    {true, "{'uses': [" USE(DB, "'writes': true") "]}"},
+    {true, "{'uses': [" USE(WEB, "'writes': false") "]}"},
+    {true, "{'uses': [{'machine': '" WEB "', 'path': '~/a', 'file': '~/a', 'writes': true}]}"},
+    {false, UNNAMED("'unresolved': {':web.img': true}")},
+    {false, "{'uses': [], 'pools': [{'name': 'p', 'path': '~/pool', 'shared': true}]}"},
+};
+
+START_TEST(snapshots_are_only_removed_if_their_machine_cannot_find_them)
+{
+    leave_copy(DISK_COPY_NONE);
+    scene_put(SNAPSHOTS "/note", "");
+    json_auto_t *request = make_request(homes[_i].change), *result = NULL;
+    json_auto_t *removal =
+        scene_parse("{'action': 'remove', 'path': 'p:web.img.ferry-" WEB "', "
+                    "'machines': {'" WEB "': {'home': true, 'expected': {'holder': ''}}}}");
+    ck_assert_int_eq(json_object_update_recursive(request, removal), 0);
+    ck_assert_int_eq(cluster_inventory_ask(request, &result, &err),
+                     homes[_i].is_stranded ? 0 : -EBUSY);
+    ck_assert_int_eq(!scene_has(SNAPSHOTS), homes[_i].is_stranded);
 }
 END_TEST
 
@@ -400,6 +477,7 @@ static const struct {
     {DISK_STATE_UNKNOWN, .step = {EPOCH_FILE, SCENE_UNREADABLE}},
     {DISK_STATE_UNKNOWN, DISK_COPY_OLD, .change = EXPECTED("'machine': '" DB "'")},
     {DISK_STATE_INCOMPLETE, .copy = DISK_COPY_INCOMPLETE},
+    {DISK_STATE_INCOMPLETE, .copy = DISK_COPY_REPLICA},
     {DISK_STATE_OLD, DISK_COPY_OLD, .change = RECORD(LIST(DB, 4))},
     {DISK_STATE_OLD, DISK_COPY_OLD, .change = RECORD("'epoch': 5, " LIST(DISK, 4))},
     {DISK_STATE_DIVERGED, DISK_COPY_OLD, .step = {"@", SCENE_REWRITTEN}},
@@ -511,6 +589,7 @@ static const struct {
     {DISK_VERDICT_CONTINUES, .change = RESTORED("b", false)},
     {DISK_VERDICT_UNCLAIMABLE, DISK_COPY_OLD, .change = AT_HOME("'forced': true")},
     {DISK_VERDICT_UNCLAIMABLE, DISK_COPY_INCOMPLETE, .change = AT_HOME("'forced': true")},
+    {DISK_VERDICT_UNCLAIMABLE, DISK_COPY_REPLICA, .change = AT_HOME("'forced': true")},
     {DISK_VERDICT_UNCLAIMABLE, .change = EXPECTED("'machine': '" DB "'")},
     {DISK_VERDICT_UNCLAIMABLE, .epoch_file = "damaged", .is_new = true},
     {DISK_VERDICT_UNCLAIMABLE, .epoch_file = SCENE_GONE},
@@ -519,6 +598,10 @@ static const struct {
     {DISK_VERDICT_UNCLAIMABLE, .change = RESTORED("", true), .epoch_file = SCENE_GONE},
     {DISK_VERDICT_MAY_BE_LOST,
      .change = EXPECTED("'holder': '', 'restored': true, 'has_replica': true")},
+    {DISK_VERDICT_FORKS, .change = EXPECTED("'holder': '', 'restored': true, 'has_replica': true"),
+     .is_new = true},
+    {DISK_VERDICT_CONTINUES,
+     .change = EXPECTED("'holder': '', 'has_replica': true, 'record': {'epoch': 5}")},
     {DISK_VERDICT_GIVEN_UP, .copy = DISK_COPY_UNDECIDED},
     {DISK_VERDICT_UNDECIDED, DISK_COPY_UNDECIDED, .change = RESTORED("", false)},
 };
@@ -631,11 +714,15 @@ int main(void)
     tcase_add_loop_test(tests, a_copy_is_deleted_only_with_proof_or_on_request, 0,
                         COUNT(deletions));
     tcase_add_loop_test(tests, a_users_file_is_never_deleted, 0, 2);
+    tcase_add_test(tests, the_base_of_an_overlay_is_never_deleted);
+    tcase_add_loop_test(tests, a_prune_only_deletes_what_it_was_asked_to, 0, COUNT(limited_prunes));
     tcase_add_loop_test(tests, no_byte_of_a_mark_or_label_may_be_wrong, 0, 2);
     tcase_add_loop_test(tests, a_copy_is_outdated_only_while_a_newer_one_exists, 0,
                         COUNT(outdatings));
     tcase_add_loop_test(tests, snapshots_are_pruned_only_if_another_host_has_them, 0,
                         COUNT(snapshots));
+    tcase_add_loop_test(tests, snapshots_are_only_removed_if_their_machine_cannot_find_them, 0,
+                        COUNT(homes));
     tcase_add_loop_test(tests, files_of_a_deleted_machine_are_judged, 0, COUNT(stale_copies));
     tcase_add_loop_test(tests, a_deleted_machine_frees_only_its_own_unused_disk, 0, 3);
     tcase_add_loop_test(tests, a_start_continues_forks_or_is_refused, 0, COUNT(starts));
