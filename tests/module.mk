@@ -33,6 +33,7 @@ $(B)/tests/unit/test_backup_retention: LDLIBS += -Wl,--wrap=backup_open_for_writ
     -Wl,--wrap=backup_check_file,--wrap=backup_route_open,--wrap=backup_route_run_restic
 $(B)/tests/unit/test_machine_changes: LDLIBS += -Wl,--wrap=machine_devices_find_disk,--wrap=virtio_blk_set_change_map \
     -Wl,--wrap=virtio_blk_errors,--wrap=machine_lease_holds,--wrap=machine_disk_open_server
+$(B)/tests/unit/test_replica_files: LDLIBS += -Wl,--wrap=fsync,--wrap=fdatasync
 $(B)/tests/unit/test_resize_races: LDLIBS += -Wl,--wrap=record_client_read,--wrap=record_client_read_machine \
     -Wl,--wrap=record_client_get,--wrap=record_client_commit,--wrap=api_resize_await,--wrap=api_restart_try \
     -Wl,--wrap=named_files_check,--wrap=tenant_budget_charge

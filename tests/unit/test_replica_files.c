@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/file_stamp.h"
 #include "base/json_fields.h"
 #include "cluster/worker/replica/replica_images.h"
 #include "devices/block/block_create.h"
@@ -98,10 +99,15 @@ static int write_update(void)
     return r;
 }
 
+static int commit(void)
+{
+    json_auto_t *moment = scene_parse("{'time_ms': 1000, 'points': ['p', 'q']}");
+    return replica_files_commit(&replica, moment, &reply, &err);
+}
+
 static int commit_update(void)
 {
-    json_auto_t *commit = scene_parse("{'time_ms': 1000, 'points': ['p', 'q']}");
-    return write_update() ?: replica_files_commit(&replica, commit, &reply, &err);
+    return write_update() ?: commit();
 }
 
 static int apply_update(void)
@@ -226,6 +232,37 @@ START_TEST(only_an_intact_log_is_replayed)
 }
 END_TEST
 
+START_TEST(a_new_update_drops_an_unfinished_one)
+{
+    const struct replica_frame zeros = {REPLICA_ZERO, .file = 1, .offset = 3, .length = 1};
+    make_replica();
+    ck_assert_int_eq(write_update(), 0);
+    ck_assert_int_eq(replica_files_begin(&replica, request, &reply, &err), 0);
+    ck_assert_int_eq(replica_files_write(&replica, &zeros, NULL, &err), 0);
+    ck_assert(commit() == 0 && replica_files_apply(&replica, &err) == 0);
+    ck_assert(scene_reads(FIRST, "old!") && scene_reads("@", "old") && !scene_reads("@", "old!"));
+}
+END_TEST
+
+START_TEST(an_image_is_only_resized_when_the_log_is_replayed)
+{
+    make_replica();
+    change(json_array_get(json_object_get(request, "images"), 1), "{'size': 8}");
+    ck_assert_int_eq(run_worker(commit_update, FIRST_EPOCH), 0);
+    ck_assert_uint_eq(file_stamp_read(SECOND).size, 4);
+    ck_assert_int_eq(run_worker(recover, FIRST_EPOCH), 0);
+    ck_assert_uint_eq(file_stamp_read(SECOND).size, 8);
+}
+END_TEST
+
+START_TEST(the_log_is_locked_against_other_workers)
+{
+    ck_assert_int_eq(recover(), 0);
+    auto_close int log = open(LOG, O_RDWR | O_CLOEXEC);
+    ck_assert_int_ne(fcntl(log, F_OFD_SETLK, &(struct flock){.l_type = F_RDLCK}), 0);
+}
+END_TEST
+
 static const struct file replacements[] = {
     {.copy = DISK_COPY_NONE}, // the machine has migrated to this host
     {.copy = DISK_COPY_UNDECIDED},
@@ -293,6 +330,47 @@ START_TEST(a_detached_disk_is_only_deleted_with_a_committed_update)
     ck_assert(scene_reads(FIRST, "old!") && scene_reads("@", "old!"));
     ck_assert_int_eq(run_worker(apply_update, FIRST_EPOCH), 0);
     ck_assert(scene_reads(FIRST, "new!") && !scene_has("@"));
+}
+END_TEST
+
+// ---- stable storage ----
+
+static const char *failing_file; // can't be synced
+
+int __wrap_fsync(int fd), __wrap_fdatasync(int fd);
+
+// These tests never lose power, so the other files don't have to be synced.
+int __wrap_fsync(int fd)
+{
+    struct stat status;
+    if (!failing_file || fstat(fd, &status) != 0 ||
+        status.st_ino != file_stamp_read(failing_file).inode)
+        return 0;
+    errno = EIO;
+    return -1;
+}
+
+int __wrap_fdatasync(int fd)
+{
+    return __wrap_fsync(fd);
+}
+
+// The first update writes the images directly.
+START_TEST(an_update_is_only_confirmed_once_it_is_durable)
+{
+    ck_assert_int_eq(write_update(), 0);
+    failing_file = _i ? LOG : SECOND;
+    ck_assert_int_eq(commit(), -EIO);
+}
+END_TEST
+
+START_TEST(the_log_is_durable_until_the_images_are)
+{
+    make_replica();
+    ck_assert_int_eq(run_worker(commit_update, FIRST_EPOCH), 0);
+    failing_file = _i ? LOG : SECOND;
+    ck_assert_int_eq(run_worker(promote, FAILOVER_EPOCH), EIO);
+    ck_assert(scene_reads("@", _i ? "old!" : "new!") && file_stamp_read(LOG).size);
 }
 END_TEST
 
@@ -505,7 +583,7 @@ START_TEST(a_read_only_file_is_never_replaced)
 {
     const char *existing = read_only_files[_i].existing;
     change(job, "{'files': ['~/pool/kernel']}");
-    change(request, "{'files': [{'size': 4}]}");
+    change(request, existing ? "{'files': [{'size': 4}]}" : "{'files': [{'size': 8}]}");
     if (existing) {
         scene_put("pool/kernel", existing);
         auto_close int fd = open("pool/kernel", O_RDONLY | O_CLOEXEC);
@@ -515,6 +593,7 @@ START_TEST(a_read_only_file_is_never_replaced)
     }
     ck_assert_int_eq(run_worker(apply_update, FIRST_EPOCH), read_only_files[_i].result);
     ck_assert(scene_reads("pool/kernel", existing ?: contents));
+    ck_assert_uint_eq(file_stamp_read("pool/kernel").size, existing ? 4 : 8); // with trailing zeros
 }
 END_TEST
 
@@ -593,6 +672,22 @@ START_TEST(a_failover_needs_every_disk_from_the_expected_epoch)
 }
 END_TEST
 
+// After an exact failover, the old holder discards its disks unless they changed after this time.
+START_TEST(a_noted_time_only_applies_to_the_state_that_was_exact)
+{
+    json_auto_t *result = NULL;
+    change(job, "{'runtime_dir': '~/run', 'machine': '" WEB "'}");
+    scene_put("run/.replicas/listener.job", "");
+    make_replica();
+    ck_assert_int_eq(recover(), 0);
+    if (_i)
+        change(replica.state, "{'time_ms': 999}");
+    replica_files_note_time(&replica, 2000);
+    ck_assert_int_eq(replica_files_describe(job, &result, &err), 0);
+    ck_assert_uint_eq(json_field_number(result, "time_ms"), _i ? 1000 : 2000);
+}
+END_TEST
+
 START_TEST(a_promoted_overlay_does_not_need_its_base)
 {
     change(json_array_get(json_object_get(json_object_get(job, "description"), "disks"), 1),
@@ -663,10 +758,15 @@ int main(void)
     tcase_add_loop_test(tests, only_an_intact_log_is_replayed, 0, COUNT(logs));
     tcase_add_loop_test(tests, a_replaced_image_is_neither_overwritten_nor_promoted, 0,
                         2 * COUNT(replacements));
+    tcase_add_test(tests, a_new_update_drops_an_unfinished_one);
+    tcase_add_test(tests, an_image_is_only_resized_when_the_log_is_replayed);
+    tcase_add_test(tests, the_log_is_locked_against_other_workers);
     tcase_add_test(tests, an_update_that_cannot_be_replayed_invalidates_the_state);
     tcase_add_loop_test(tests, a_new_image_invalidates_the_state, 0, 2);
     tcase_add_loop_test(tests, an_unreadable_state_blocks_updates, 0, 2);
     tcase_add_test(tests, a_detached_disk_is_only_deleted_with_a_committed_update);
+    tcase_add_loop_test(tests, an_update_is_only_confirmed_once_it_is_durable, 0, 2);
+    tcase_add_loop_test(tests, the_log_is_durable_until_the_images_are, 0, 2);
     tcase_add_loop_test(tests, an_update_must_cover_exactly_the_jobs_disks, 0,
                         COUNT(invalid_requests));
     tcase_add_loop_test(tests, a_frame_must_be_within_a_file_of_the_update, 0,
@@ -684,6 +784,7 @@ int main(void)
     tcase_add_loop_test(tests, old_copies_are_only_adopted_with_their_variables, 0, 2);
     tcase_add_loop_test(tests, a_failover_needs_every_disk_from_the_expected_epoch, 0,
                         COUNT(promotions));
+    tcase_add_loop_test(tests, a_noted_time_only_applies_to_the_state_that_was_exact, 0, 2);
     tcase_add_test(tests, a_promoted_overlay_does_not_need_its_base);
     tcase_add_test(tests, the_old_epoch_leaves_a_promoted_replica_ready_for_a_start);
     tcase_add_test(tests, a_later_epoch_takes_a_promoted_replica_back_without_a_gap);
