@@ -240,7 +240,10 @@ START_TEST(a_new_update_drops_an_unfinished_one)
     ck_assert_int_eq(replica_files_begin(&replica, request, &reply, &err), 0);
     ck_assert_int_eq(replica_files_write(&replica, &zeros, NULL, &err), 0);
     ck_assert(commit() == 0 && replica_files_apply(&replica, &err) == 0);
-    ck_assert(scene_reads(FIRST, "old!") && scene_reads("@", "old") && !scene_reads("@", "old!"));
+    char found[4];
+    auto_close int fd = open(SECOND, O_RDONLY | O_CLOEXEC);
+    ck_assert(read(fd, found, sizeof(found)) == 4 && memcmp(found, "old\0", 4) == 0);
+    ck_assert(scene_reads(FIRST, "old!"));
 }
 END_TEST
 
@@ -371,6 +374,33 @@ START_TEST(the_log_is_durable_until_the_images_are)
     failing_file = _i ? LOG : SECOND;
     ck_assert_int_eq(run_worker(promote, FAILOVER_EPOCH), EIO);
     ck_assert(scene_reads("@", _i ? "old!" : "new!") && file_stamp_read(LOG).size);
+}
+END_TEST
+
+START_TEST(a_stale_state_is_durably_deleted_before_an_update)
+{
+    make_replica();
+    scene_put("@", SCENE_GONE);
+    ck_assert_int_eq(recover(), 0);
+    failing_file = DIRECTORY;
+    ck_assert_int_eq(replica_files_begin(&replica, request, &reply, &err), -EIO);
+}
+END_TEST
+
+START_TEST(a_dropped_log_is_durably_emptied)
+{
+    make_replica();
+    ck_assert_int_eq(run_worker(write_update, FIRST_EPOCH), 0);
+    failing_file = LOG;
+    ck_assert_int_eq(run_worker(recover, FIRST_EPOCH), EIO);
+}
+END_TEST
+
+START_TEST(nothing_is_written_to_an_unrecognized_pool)
+{
+    change(job, "{'storage': [{'number': 0, 'directory': '~/pool', 'marker': 'm'}]}");
+    ck_assert_int_eq(run_worker(begin_update, FIRST_EPOCH), ESTALE);
+    ck_assert(!scene_has(DIRECTORY) && !scene_has(FIRST));
 }
 END_TEST
 
@@ -601,13 +631,13 @@ static void use_variables(void)
 {
     json_object_del(json_object_get(job, "description"), "kernel");
     change(job, "{'description': {'firmware': 'uefi', 'firmware_vars': '~/pool/vars'}}");
-    change(request, "{'variables_size': 4}");
+    change(request, "{'variables_size': 8}");
 }
 
 static void put_variables(const char *owner)
 {
     struct uuid machine;
-    scene_put("pool/vars", "mine");
+    scene_put("pool/vars", "mine, and larger");
     auto_close int fd = variables_owner_open(scene_path("pool/vars"));
     uuid_parse(owner, &machine);
     variables_owner_claim(fd, &machine);
@@ -622,6 +652,7 @@ START_TEST(a_failover_only_replaces_the_machines_own_variables)
     ck_assert_int_eq(run_worker(begin_update, FIRST_EPOCH), result);
     ck_assert_int_eq(run_worker(promote, FAILOVER_EPOCH), result);
     ck_assert(scene_reads("pool/vars", _i ? "mine" : "old!"));
+    ck_assert(_i || file_stamp_read("pool/vars").size == 8);
 }
 END_TEST
 
@@ -767,6 +798,9 @@ int main(void)
     tcase_add_test(tests, a_detached_disk_is_only_deleted_with_a_committed_update);
     tcase_add_loop_test(tests, an_update_is_only_confirmed_once_it_is_durable, 0, 2);
     tcase_add_loop_test(tests, the_log_is_durable_until_the_images_are, 0, 2);
+    tcase_add_test(tests, a_stale_state_is_durably_deleted_before_an_update);
+    tcase_add_test(tests, a_dropped_log_is_durably_emptied);
+    tcase_add_test(tests, nothing_is_written_to_an_unrecognized_pool);
     tcase_add_loop_test(tests, an_update_must_cover_exactly_the_jobs_disks, 0,
                         COUNT(invalid_requests));
     tcase_add_loop_test(tests, a_frame_must_be_within_a_file_of_the_update, 0,
