@@ -627,17 +627,19 @@ START_TEST(a_read_only_file_is_never_replaced)
 }
 END_TEST
 
+enum { VARIABLES_SIZE = 128 << 10 };
+
 static void use_variables(void)
 {
     json_object_del(json_object_get(job, "description"), "kernel");
     change(job, "{'description': {'firmware': 'uefi', 'firmware_vars': '~/pool/vars'}}");
-    change(request, "{'variables_size': 8}");
+    json_field_set_number(request, "variables_size", VARIABLES_SIZE);
 }
 
 static void put_variables(const char *owner)
 {
     struct uuid machine;
-    scene_put("pool/vars", "mine, and larger");
+    scene_put("pool/vars", "mine");
     auto_close int fd = variables_owner_open(scene_path("pool/vars"));
     uuid_parse(owner, &machine);
     variables_owner_claim(fd, &machine);
@@ -649,10 +651,13 @@ START_TEST(a_failover_only_replaces_the_machines_own_variables)
     use_variables();
     make_replica();
     put_variables(_i ? DB : WEB);
+    char last = 1; // where the replica's variables have a hole
+    auto_close int fd = open("pool/vars", O_RDWR | O_CLOEXEC);
+    ck_assert_int_eq(pwrite(fd, &last, 1, VARIABLES_SIZE - 1), 1);
     ck_assert_int_eq(run_worker(begin_update, FIRST_EPOCH), result);
     ck_assert_int_eq(run_worker(promote, FAILOVER_EPOCH), result);
     ck_assert(scene_reads("pool/vars", _i ? "mine" : "old!"));
-    ck_assert(_i || file_stamp_read("pool/vars").size == 8);
+    ck_assert(pread(fd, &last, 1, VARIABLES_SIZE - 1) == 1 && last == _i);
 }
 END_TEST
 
