@@ -40,7 +40,7 @@ enum { FIRST_EPOCH = 5, FAILOVER_EPOCH = 6, LATER_EPOCH = 8 };
 static struct replica_files replica;
 static struct error err;
 static struct uuid web;
-static json_t *job, *request, *reply;
+static json_t *job, *request;
 static const char *contents; // the four bytes that an update writes to each of its files
 
 static void change(json_t *object, const char *text)
@@ -83,9 +83,15 @@ static int recover(void)
     return replica_files_open(&replica, job, &err);
 }
 
+static int begin(void)
+{
+    json_auto_t *reply = NULL;
+    return replica_files_begin(&replica, request, &reply, &err);
+}
+
 static int begin_update(void)
 {
-    return recover() ?: replica_files_begin(&replica, request, &reply, &err);
+    return recover() ?: begin();
 }
 
 static int write_update(void)
@@ -101,7 +107,7 @@ static int write_update(void)
 
 static int commit(void)
 {
-    json_auto_t *moment = scene_parse("{'time_ms': 1000, 'points': ['p', 'q']}");
+    json_auto_t *moment = scene_parse("{'time_ms': 1000, 'points': ['p', 'q']}"), *reply = NULL;
     return replica_files_commit(&replica, moment, &reply, &err);
 }
 
@@ -237,7 +243,7 @@ START_TEST(a_new_update_drops_an_unfinished_one)
     const struct replica_frame zeros = {REPLICA_ZERO, .file = 1, .offset = 3, .length = 1};
     make_replica();
     ck_assert_int_eq(write_update(), 0);
-    ck_assert_int_eq(replica_files_begin(&replica, request, &reply, &err), 0);
+    ck_assert_int_eq(begin(), 0);
     ck_assert_int_eq(replica_files_write(&replica, &zeros, NULL, &err), 0);
     ck_assert(commit() == 0 && replica_files_apply(&replica, &err) == 0);
     char found[4];
@@ -383,7 +389,7 @@ START_TEST(a_stale_state_is_durably_deleted_before_an_update)
     scene_put("@", SCENE_GONE);
     ck_assert_int_eq(recover(), 0);
     failing_file = DIRECTORY;
-    ck_assert_int_eq(replica_files_begin(&replica, request, &reply, &err), -EIO);
+    ck_assert_int_eq(begin(), -EIO);
 }
 END_TEST
 
@@ -444,7 +450,7 @@ END_TEST
 START_TEST(a_commit_needs_an_update)
 {
     ck_assert_int_eq(recover(), 0);
-    ck_assert_int_eq(replica_files_commit(&replica, request, &reply, &err), -EPROTO);
+    ck_assert_int_eq(commit(), -EPROTO);
 }
 END_TEST
 
