@@ -325,11 +325,10 @@ static void act(struct agent_driver *driver, struct agent_slot *slot,
         agent_destroy(driver, slot);
         break;
     case AGENT_ORPHAN:
-        if (!slot->orphan_logged)
+        if (!slot->is_orphan)
             log_warning("machine %s is running on this host but has no record in the store. It "
-                        "will stop when its deadline expires, and ferryd won't remove it",
+                        "will pause if it has a deadline, and ferryd won't remove it",
                         slot->uuid);
-        slot->orphan_logged = true;
         break;
     default:
         break;
@@ -527,6 +526,7 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
             return;
     }
     act(driver, slot, entry, &self, action);
+    slot->is_orphan = action == AGENT_ORPHAN;
     check_sight(slot, entry, &self);
     // Forget a migration when the record shows that it is over, and the machine has said why.
     if (entry && slot->migrating_id[0] &&

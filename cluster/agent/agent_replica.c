@@ -5,6 +5,7 @@
 
 #include "cluster/agent/agent_step.h"
 #include "cluster/agent/deadline.h"
+#include "cluster/records/host_health.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/replicas.h"
@@ -34,8 +35,9 @@ static bool agent_replica_is_timely(const struct step *s)
     const struct owner_record *owner = s->owner;
     const struct host_entry *host = record_view_host(s->view, owner->replica.host);
     const uint64_t confirmed_ns = s->local->replica.confirmed_ns;
-    if (!machine->replica[0] || !host || host->status.fenced || !confirmed_ns ||
-        migration_is_under_way(owner))
+    // If the replica's host shuts down, the store may lose its quorum, so the lapse can't wait.
+    if (!machine->replica[0] || !host || host->status.fenced || host_is_stopping(host) ||
+        !confirmed_ns || migration_is_under_way(owner))
         return false;
     if (owner->replica.state == REPLICA_CURRENT)
         return s->now < agent_replica_lapses_at(machine, confirmed_ns) &&

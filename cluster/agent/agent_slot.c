@@ -137,10 +137,10 @@ void agent_slot_explain_silence(struct agent_slot *slot)
         slot->silent_since = now;
     slot->hangs = slot->silent_since && now - slot->silent_since > patience_ns;
     if (slot->hangs && !slot->report.reason[0])
-        snprintf(slot->report.reason, sizeof(slot->report.reason),
-                 "its process isn't responding. Check the host's storage and load, or force the "
-                 "machine off "
-                 "with `ferry kill`");
+        snprintf(
+            slot->report.reason, sizeof(slot->report.reason),
+            "its process isn't responding. Check the host's storage and load, or use `ferry kill`. "
+            "If the storage hangs, only repairing it or powering off the host frees the machine");
 }
 
 void agent_slot_explain_storage(struct agent_slot *slot, const json_t *missing_file)

@@ -42,7 +42,7 @@ struct agent_slot {
     uint64_t silent_since; // since when the process hasn't answered, or 0
     bool hangs;            // the process hasn't answered for too long
     bool start_has_hung;   // the last start was ended (hung_starts.h)
-    bool orphan_logged;
+    bool is_orphan;        // it has a process, but no record
     // What agent_slot_follow_storage() found, for struct local_view and struct local_start.
     bool has_own_disks, has_local_snapshots, is_bound;
     uint32_t local_disks, protection;

@@ -9,6 +9,7 @@
 #include "base/files/free_space.h"
 #include "base/json_fields.h"
 #include "base/text/hex.h"
+#include "cluster/agent/agent_slot.h"
 #include "cluster/agent/closed_ports.h"
 #include "cluster/agent/host_networks.h"
 #include "cluster/agent/other_cluster.h"
@@ -114,6 +115,9 @@ void host_report_prepare(struct agent_driver *driver)
     closed_ports_add_facts(driver, whole);
     if (driver->replica_port)
         json_field_set_number(whole, "replica_port", driver->replica_port);
+    for (const struct agent_slot *slot = driver->slots; slot; slot = slot->next)
+        if (slot->is_orphan)
+            json_object_set_new(whole, "orphan", json_string(slot->uuid));
     char *facts = json_dumps(whole, JSON_COMPACT | JSON_SORT_KEYS);
     if (facts) {
         free(driver->options->about.facts);

@@ -83,7 +83,8 @@ int lease_upkeep_revoke(const struct host_entry *host, struct change *change, st
         return error_set(
             err, EBUSY,
             "refusing to revoke the lease because host '%s' is still responding, and its machines "
-            "would be stopped. To migrate them instead, run: ferry cluster drain %s",
+            "would be stopped. If its storage hangs, power it off. Otherwise, run: ferry cluster "
+            "drain %s",
             host->name, host->name);
     change_compare(change, RECORD_HOST_STATUS, host->name, host->status.mod);
     struct host_status_record *status =

@@ -6,6 +6,7 @@
 //                    `POOL:FILE` in a configuration is FILE below path
 //   directories      list of {role, path, read_only}: what clients may name (path_policy.h)
 //   clusters         names of the other clusters to which its machines can migrate
+//   orphan           the UUID of one of the machines that have a process but no record, if any
 //   cpu_level, cpu_features, cpu_id   with the names of Linux and the x86-64 psABI
 //   cpu_model        the host's best model for migration (vmm/cpu/cpu_host.h); "" without KVM
 //   cpu_ratio, memory_ratio           overcommit in thousandths; default: the cluster's

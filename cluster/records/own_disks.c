@@ -5,6 +5,7 @@
 
 #include "cluster/records/host_health.h"
 #include "cluster/records/pending_cleanup.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/tombstones.h"
 #include "cluster/records/whereabouts.h"
 
@@ -67,7 +68,7 @@ bool own_disks_must_leave(const struct record_view *view, const struct machine_e
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
     if (owner->stage != OWNER_NONE || owner->restored || entry->tombstone.mod ||
-        machine->restore[0] || machine->end.snapshot[0])
+        machine->restore[0] || machine->end.snapshot[0] || replica_takes_over(view, entry))
         return false;
     const struct host_entry *host = record_view_host(view, whereabouts_holder(owner));
     if (!host || !host->status.mod || host->status.fenced || host_is_stopping(host))

@@ -90,6 +90,18 @@ bool replica_may_exist(const struct record_view *view, const struct machine_entr
     return entry->machine.replica[0] && host && host->status.mod && !host->status.declared_dead;
 }
 
+bool replica_assume_swap(const struct record_view *view, struct owner_record *owner)
+{
+    const struct host_entry *recorded = record_view_host(view, owner->replica.host);
+    const struct host_entry *holder = record_view_host(view, owner->holder.host);
+    if (!owner->restored || !recorded || !recorded->status.fenced || !holder ||
+        holder->status.fenced)
+        return false;
+    replica_follow_holder(owner, recorded->name);
+    own_disks_set_holder(owner, recorded);
+    return true;
+}
+
 int replica_check_reachable(const struct record_view *view, const struct machine_entry *entry,
                             struct error *err)
 {
@@ -108,6 +120,10 @@ int replica_check_stopped(const struct record_view *view, const struct machine_e
 {
     const struct owner_record *owner = &entry->owner;
     const char *name = entry->machine.name;
+    if (owner->offline && !record_view_owner_is_over(view, owner))
+        return error_set(
+            err, EBUSY,
+            "'%s' is being migrated offline. Try again when the migration finishes or fails", name);
     if (owner->stage != OWNER_NONE && !record_view_owner_is_over(view, owner))
         return error_set(
             err, EBUSY,
@@ -125,8 +141,10 @@ int replica_check_stopped(const struct record_view *view, const struct machine_e
 int replica_choose(const struct record_view *view, const struct machine_entry *entry,
                    const struct machine_record *machine, struct change *change, struct error *err)
 {
-    const struct owner_record *owner = &entry->owner;
-    if (replica_check_reachable(view, entry, err) || replica_check_stopped(view, entry, err))
+    struct machine_entry located = *entry; // borrows the strings
+    const struct owner_record *owner = &located.owner;
+    replica_assume_swap(view, &located.owner);
+    if (replica_check_reachable(view, &located, err) || replica_check_stopped(view, entry, err))
         return -EBUSY;
     change_compare(change, RECORD_OWNER, entry->uuid, owner->mod);
     struct owner_record *next = &change_put(change, RECORD_OWNER, entry->uuid)->owner;

@@ -68,3 +68,7 @@ json_t *replica_describe_job(const struct machine_entry *entry, const char *text
                              uint32_t new_disks, const json_t *facts, struct error *err);
 // Whether the machine has a replica on a host that is up or may still return.
 bool replica_may_exist(const struct record_view *view, const struct machine_entry *entry);
+// A restored cluster doesn't know whether the two hosts swapped roles after its backup. If only the
+// recorded holder is left, any replica must be there, so this swaps them in `owner` and returns
+// true.
+bool replica_assume_swap(const struct record_view *view, struct owner_record *owner);

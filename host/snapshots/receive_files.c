@@ -14,9 +14,6 @@
 #include "host/snapshots/transfer_internal.h"
 #include "vmm/config/guest_hardware.h"
 
-// The placeholder path for a file that the machine no longer has. No real file can have this path.
-#define DETACHED "/dev/null/detached-"
-
 // ---- the record ----
 
 // Returns the incoming machine's disk that matches an offered disk, or NULL.
@@ -44,7 +41,7 @@ static int receive_describe_disk(const struct receive_files *f, const json_t *of
     struct disk_identity identity = {0};
     unsigned number = (unsigned)json_field_number(offered, "number");
     const char *id = DISK_ID(number);
-    snprintf(label, sizeof(label), DETACHED "%s", id);
+    snprintf(label, sizeof(label), SNAPSHOT_DETACHED "%s", id);
     int r = disk_identity_from_json(&identity, offered, &f->link->err);
     if (r)
         return r;
@@ -103,7 +100,7 @@ static int receive_describe(const struct receive_files *f, struct machine_config
     for (size_t i = 0; i < json_array_size(disks) && !r; i++)
         r = receive_describe_disk(f, json_array_get(disks, i), then, record);
     if (!r && json_is_true(json_object_get(f->offer, "variables")) && !then->firmware_vars)
-        r = machine_config_set_text(&then->firmware_vars, DETACHED "uefi-variables", err);
+        r = machine_config_set_text(&then->firmware_vars, SNAPSHOT_DETACHED "uefi-variables", err);
     json_object_set_new(record, "description", machine_config_to_json(then));
     return r ? r : receive_describe_next(f, then, record);
 }

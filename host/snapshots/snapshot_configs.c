@@ -294,6 +294,12 @@ static int describe_seen_disk(struct restore_plan *plan, const struct snapshot_s
                          seen->number);
     const struct disk_config *shared =
         then->read_only ? describe_find_read_only(source, then) : NULL;
+    const bool has_path = strncmp(then->path, SNAPSHOT_DETACHED, strlen(SNAPSHOT_DETACHED)) != 0;
+    if (then->read_only && !shared && !has_path)
+        return error_set(err, ENOMEDIUM,
+                         "the saved memory needs read-only disk%u, which was detached before the "
+                         "machine migrated here. Pass --disks-only, or migrate the machine back",
+                         seen->number);
     if (then->read_only && !shared)
         return error_set(err, ENOMEDIUM, "read-only disk '%s' is missing", then->path);
     int r = shared ? snapshot_describe_disk(&plan->config, shared, seen->number, err)

@@ -9,6 +9,10 @@
 
 #include "host/snapshots/snapshot_source.h"
 
+// Starts the placeholder path of a file that a migrated machine no longer has. No real file can
+// have such a path.
+#define SNAPSHOT_DETACHED "/dev/null/detached-"
+
 struct restore_plan {
     struct machine_config config; // the machine after the restore
     // For each disk of `config`: the snapshot's disk to restore it from, or NULL to leave it as is.

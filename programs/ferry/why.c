@@ -5,6 +5,7 @@
 
 #include "base/control/control_server.h"
 #include "base/files/bounded_read.h"
+#include "cluster/records/verdict.h"
 #include "host/diagnose/measure.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/vm_follow.h"
@@ -17,6 +18,7 @@
 struct why_options {
     struct common_options common;
     uint64_t interval_ns;
+    json_t *verdict; // a finding with the cluster's view of the machine, or NULL
 };
 
 static const struct option_spec options[] = {
@@ -49,6 +51,7 @@ static int why_finish(const struct why_options *o, json_t *answer, const struct 
 {
     if (!answer)
         return -err->code;
+    json_array_insert(json_object_get(answer, "findings"), 0, o->verdict);
     output_answer(answer, o->common.format, print_answer);
     return 0;
 }
@@ -79,9 +82,23 @@ static int why_elsewhere(int fd, void *opaque, struct error *err)
     return why_finish(opaque, json_incref(answer), err);
 }
 
+// Returns a new finding if `ferry cluster status` warns about the machine, and otherwise NULL.
+static json_t *why_describe_verdict(const struct why_options *o, const char *name)
+{
+    json_auto_t *machine = NULL;
+    daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine,
+                &(struct error){0});
+    if (!verdict_is_bad(verdict_parse(output_text_of(machine, "verdict"))))
+        return NULL;
+    return json_pack(
+        "{s:o, s:s, s:f}", "text",
+        json_sprintf("'%s' needs attention: %s", name, output_text_of(machine, "verdict_reason")),
+        "action", "", "weight", 1.0);
+}
+
 static int why_in_cluster(const char *name, void *opaque, struct error *err)
 {
-    const struct why_options *o = opaque;
+    struct why_options *o = opaque;
     json_auto_t *status = NULL;
     // An error is no obstacle: older versions don't have the method, and the next call reports the
     // rest.
@@ -90,10 +107,14 @@ static int why_in_cluster(const char *name, void *opaque, struct error *err)
     json_t *loss = json_object_get(status, "loss");
     if (json_object_set_new(loss, "weight", json_real(1)) == 0)
         return why_finish(o, json_pack("{s:s, s:[O]}", "name", name, "findings", loss), err);
-    return vm_follow(
-        &o->common, name,
-        json_pack("{s:s, s:I}", "what", "why", "interval_ns", (json_int_t)o->interval_ns), why_here,
-        why_elsewhere, opaque, err);
+    json_auto_t *verdict = o->verdict = why_describe_verdict(o, name);
+    const int r =
+        vm_follow(&o->common, name,
+                  json_pack("{s:s, s:I}", "what", "why", "interval_ns", (json_int_t)o->interval_ns),
+                  why_here, why_elsewhere, opaque, err);
+    // A machine that is stuck may have no process to measure.
+    return r && verdict ? why_finish(o, json_pack("{s:s, s:[]}", "name", name, "findings"), err)
+                        : r;
 }
 
 const struct subcommand command_why = {
@@ -103,7 +124,8 @@ const struct subcommand command_why = {
     .details =
         "ferry compares the machine with others on the same host and lists the most significant "
         "cause first. If the machine was restarted, the last line shows why it stopped. If a "
-        "cluster machine's disks are on a lost host, ferry shows its latest backup.",
+        "cluster machine is stuck, the reason comes first, and if its disks are on a lost host, "
+        "ferry shows how to recover it.",
     .examples = "# Find out what is slowing web down\nferry why web\n",
     .options = options,
     OPTION_VALUES(struct why_options, .interval_ns = WHY_INTERVAL_NS),

@@ -37,6 +37,11 @@ host_boot 1
 require "and returns" await replica_is db current h1
 invariant "a disk that was modified in the meantime is kept" grep -q repaired "$disk".lost-*[0-9]
 
+require "the replica's host prepares for a reboot" on 1 cluster shutdown
+check "which the holder records while the store has a quorum" await replica_is db behind h1
+power_off 1 && host_boot 1
+require "the replica catches up afterward" await replica_is db current h1
+
 # ---- a lost pool ----
 is_exact h1
 power_off 2
@@ -45,9 +50,12 @@ host_boot 2
 await eval 'on 3 cluster storage --host h2 | grep -q "ssd: *missing"'
 on 3 start db --timeout 1s >/dev/null 2>&1
 check "the status offers the replica to a machine that has lost its disks" await status_warns "'db'.*--from-replica" 3
+says "and so does ferry why" 0 "'db' needs attention*--from-replica*" on 1 why db
 quiet on 3 stop db
-says "which a deletion that keeps the disks doesn't destroy" 1 "*its replica would be deleted*--from-replica*" on 3 vm rm db --keep-disks --yes
-check "the machine starts from it" eval 'quiet on 3 start db --from-replica --yes && runs_on db h1'
+says "a deletion that keeps the disks doesn't destroy the replica" 1 "*its replica would be deleted*--from-replica*" on 3 vm rm db --keep-disks --yes
+quiet on 3 cluster drain h2
+check "the machine starts from it, even if its own host is drained" eval 'await quiet on 3 start db --from-replica --yes --timeout 10s && runs_on db h1'
+quiet on 3 cluster undrain h2
 check "the empty mount point is rejected for the new replica" await status_warns "'db'.*behind: .*isn't recognized" 3
 invariant "so nothing is written there" test -z "$(ls -A "$work/ssd2")"
 check "until an operator adopts it" eval 'quiet on 3 cluster adopt-storage h2 ssd && await replica_is db current h2'

@@ -275,12 +275,15 @@ void disk_epoch_examine(const char *path, struct disk_evidence *evidence)
 int disk_epoch_read(const char *path, const struct uuid *uuid, uint64_t *epoch, struct error *err)
 {
     struct record record = {0};
-    bool is_known = read_beside(path, &record) > 0 && uuid_equal(&record.uuid, uuid);
+    const int r = read_beside(path, &record);
     *epoch = record.epoch;
-    if (is_known && !disk_epoch_find_copy(path, uuid))
+    if (r > 0 && uuid_equal(&record.uuid, uuid) && !disk_epoch_find_copy(path, uuid))
         return 0;
     if (access(path, F_OK) != 0 && errno == ENOENT)
         return error_set(err, ESTALE, "disk '%s' is missing. Move it back, or restore a backup",
+                         path);
+    if (r == -EIO)
+        return error_set(err, ESTALE, "cannot read disk '%s': its storage reports I/O errors",
                          path);
     return error_set(err, ESTALE,
                      "cannot determine when the machine last used disk '%s'. Start the machine "

@@ -366,6 +366,11 @@ static json_t *backup_status_precondition(const struct record_view *view,
     return json_sprintf("ferry stop %s && ", name);
 }
 
+#define FORMER_DISKS                                                                               \
+    " First check `ferry disk ls --cluster`, because that host may still have the disks from "     \
+    "before the last failover (see \"Recover when the replica is incomplete\" in the replication " \
+    "guide)."
+
 // Returns "loss" for a result of vm.backup.status, or NULL.
 static json_t *backup_status_describe_loss(const struct api_call *call,
                                            const struct machine_entry *entry, const json_t *status)
@@ -393,8 +398,8 @@ static json_t *backup_status_describe_loss(const struct api_call *call,
             "action",
             json_sprintf("To see how recent the replica is and start from it, run `ferry start %s "
                          "--from-replica`. If the replica is unusable, discard it with `ferry set "
-                         "%s --replica off`, and then restore a backup.",
-                         name, name));
+                         "%s --replica off`, and then restore a backup.%s",
+                         name, name, entry->owner.replica.failover.epoch ? FORMER_DISKS : ""));
     json_auto_t *first = backup_status_precondition(&call->view, entry, name);
     json_t *action =
         location[0] && first

@@ -385,6 +385,25 @@ static void api_cluster_warn_of_shared_pools(const struct record_view *view, jso
     }
 }
 
+static void api_cluster_warn_of_orphans(const struct record_view *view, json_t *list)
+{
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_entry *host = &view->hosts[i];
+        const bool has_orphan =
+            !host->status.fenced && strstr(host->host.facts ?: "", "\"orphan\"");
+        json_auto_t *facts = has_orphan ? json_loads(host->host.facts, 0, NULL) : NULL;
+        struct uuid machine;
+        if (uuid_parse(json_field_text(facts, "orphan"), &machine) == 0)
+            json_array_append_new(
+                list,
+                json_sprintf(
+                    "host '%s' has a machine that the cluster has no record of, probably because "
+                    "it was created "
+                    "after the cluster's backup. To stop it, run this on that host: ferry stop %s",
+                    host->name, json_field_text(facts, "orphan")));
+    }
+}
+
 // Lists what is wrong with the store, or with the cluster as a whole.
 static json_t *warnings_json(struct api_call *call, const json_t *members, const json_t *verdicts)
 {
@@ -394,6 +413,7 @@ static json_t *warnings_json(struct api_call *call, const json_t *members, const
     api_cluster_warn_of_voters(
         json_object_get(members, "etcd") ?: json_object_get(members, "members"), verdicts, list);
     api_cluster_warn_of_shared_pools(&call->view, list);
+    api_cluster_warn_of_orphans(&call->view, list);
     api_replicas_warn_of_lost_disks(&call->view, list);
     if (!json_object_get(members, "etcd"))
         api_maintenance_check_voters(&call->view, json_object_get(members, "members"), list);

@@ -224,9 +224,14 @@ int api_replica_list(struct api_call *call)
 // Reads the replica itself, since its holder is usually lost when a user asks.
 int api_vm_replica(struct api_call *call)
 {
-    const struct machine_entry *entry =
+    const struct machine_entry *recorded =
         api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
-    if (!entry || api_blame_caller(call, replica_check_reachable(&call->view, entry, &call->err)))
+    if (!recorded)
+        return -call->err.code;
+    struct machine_entry located = *recorded; // borrows the strings
+    const struct machine_entry *entry = &located;
+    const bool is_swapped = replica_assume_swap(&call->view, &located.owner);
+    if (api_blame_caller(call, replica_check_reachable(&call->view, entry, &call->err)))
         return -call->err.code;
     const char *host = entry->owner.replica.host;
     if (strcmp(host, call->api->host) != 0)
@@ -244,6 +249,8 @@ int api_vm_replica(struct api_call *call)
     json_object_set_new(job, "runtime_dir", json_string(call->api->dir->path));
     call->result = job ? api_ask_worker(call, "replica", job, "cannot read the replica") : NULL;
     json_object_update(call->result, known);
+    if (!call->result && is_swapped) // so the records were right
+        return api_blame_caller(call, replica_check_reachable(&call->view, recorded, &call->err));
     if (!call->result)
         return error_prefix(&call->err, "cannot start from the replica on host '%s'", host);
     // This comes last, so that nobody declares a machine dead for a replica that is unusable.

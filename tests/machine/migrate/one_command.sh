@@ -138,6 +138,10 @@ check "it starts again on the target" on b sh -ec 'ferry kill plugged; ferry sta
 says "with its kernel's command line" 0 "test=idle*" query b plugged .append
 says "with its card" 0 "disk0 disk2 net0" query b plugged '[.disks[].id, .nets[].id] | join(" ")'
 
+run served idle -p 8091:80 >/dev/null
+says "the plan warns if --net drops published ports" 0 "*will lose its published ports*,tcp=8091:80'*" move served b --net net0=lan --dry-run
+ferry kill served >/dev/null
+
 # ---- a NIC of which the host has no record ----
 run old idle --net user >/dev/null
 jq -c '.description.nets = []' "$work/a/.run-old" >"$work/record" && cp "$work/record" "$work/a/.run-old"
