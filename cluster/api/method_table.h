@@ -265,7 +265,7 @@ const struct api_method_entry api_methods[] = {
     {"disk.probe", METHOD(api_disk_probe), API_OPERATOR, .slow = true, .reads = true,
      .summary = "Hosts only: looks for a file that is being added to a machine.",
      PARAMS(HOST, {"path", API_STRING, ""}, {"origins", API_STRING, "as JSON text", OPTIONAL}),
-     RESULT({"state", API_INTEGER, "1: missing, 2: present, 3: claimed, 4: qcow2"})},
+     RESULT({"state", API_INTEGER, "1: missing, 2: present, 3: claimed, 4: qcow2, 5: stale copy"})},
     {"disk.remove", METHOD(api_disk_remove), API_OPERATOR, API_OWN_HOST, .slow = true,
      .several_steps = true, .verb = "POST", .path = "/v1/hosts/{host}/remove-disk",
      .summary = "Deletes a disk or a copy that no machine needs.",

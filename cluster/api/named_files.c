@@ -22,6 +22,11 @@ struct file_search {
     bool is_repeated;  // see named_files_are_unchecked()
 };
 
+static bool named_file_has_owner(enum file_state state)
+{
+    return state == FILE_CLAIMED || state == FILE_STALE;
+}
+
 // Returns the file's state on a host, or FILE_UNKNOWN with the reason in search->call.err.
 static enum file_state named_file_probe(struct file_search *search, const char *host,
                                         const struct resource *file)
@@ -54,7 +59,7 @@ static int named_file_find(struct file_search *search, const struct resource *fi
         const enum file_state state = named_file_probe(search, host->name, file);
         // Neither an unreachable host nor another machine's file blocks a machine that has a host.
         if (state == FILE_MISSING || (state == FILE_UNKNOWN && was_absent) ||
-            (search->is_fixed && (state == FILE_CLAIMED || state == FILE_UNKNOWN)))
+            (search->is_fixed && (named_file_has_owner(state) || state == FILE_UNKNOWN)))
             continue;
         if (state == FILE_UNKNOWN)
             return error_set(
@@ -123,8 +128,14 @@ static int named_file_check(struct file_search *search, const struct resource *f
                          "file not found on host '%s'. Copy the file to that host, or select "
                          "another host with --host",
                          host);
+    if (state == FILE_STALE && file->kind == RESOURCE_DISK)
+        return error_set(err, EINVAL,
+                         "host '%s' only has a stale copy. Find the disk with `ferry disk ls "
+                         "--cluster`, and migrate the machine to that host first",
+                         host);
     // An existing overlay can't change its base, so it remains usable.
-    if (state == FILE_CLAIMED && file->kind == RESOURCE_BASE && !(search->found >> file->disk & 1))
+    if (named_file_has_owner(state) && file->kind == RESOURCE_BASE &&
+        !(search->found >> file->disk & 1))
         return error_set(err, EINVAL,
                          "it's a machine's disk, so starting or deleting that machine would "
                          "corrupt the overlay. Use `ferry clone`, or base the overlay on a copy");

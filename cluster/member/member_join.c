@@ -131,15 +131,17 @@ static void compare_name(void *context, const struct member_record *other)
         namesake->found = true;
 }
 
-// The permissions of a client host depend on its name, so no other host may have that name. (Two
-// members may have the same name here: their ids differ, and the conflict is handled when their
-// hosts register.)
+// The permissions of a client host depend on its name, so no other host may have that name. Two
+// members may share a name until their hosts register, which removes the replaced one. A witness
+// never registers, so its predecessor would keep counting toward the quorum.
 static bool name_is_taken(struct member *member, const struct member_record *record,
                           const struct member_record *members, unsigned count)
 {
     struct namesake namesake = {.record = record};
     member_each_client_host(member, compare_name, &namesake);
-    for (unsigned i = 0; record->desired_role == DESIRED_ROLE_CLIENT && i < count; i++)
+    const enum desired_role role = record->desired_role;
+    for (unsigned i = 0; (role == DESIRED_ROLE_CLIENT || role == DESIRED_ROLE_VOTER) && i < count;
+         i++)
         compare_name(&namesake, &members[i]);
     return namesake.found;
 }

@@ -585,7 +585,9 @@ static int survey_probe(const struct survey *survey, json_t **result, struct err
     if (fd < 0 && (fd != -ENOENT || (file[0] && !is_file)))
         return error_set_errno(err, -fd, "cannot open '%s'", file); // a volume may only be inactive
     disk_epoch_examine(file, &evidence);
+    const bool is_stale = evidence.copy && evidence.copy != DISK_COPY_UNDECIDED;
     const enum file_state state = fd < 0                                      ? FILE_MISSING
+                                  : is_stale                                  ? FILE_STALE
                                   : evidence.status == DISK_EVIDENCE_CLAIMED  ? FILE_CLAIMED
                                   : image_format_of(fd) == IMAGE_FORMAT_QCOW2 ? FILE_QCOW2
                                                                               : FILE_PRESENT;

@@ -8,8 +8,9 @@
 
 #include "base/error.h"
 
-// The result of disk.probe. Hosts exchange these numbers. A claimed file has a machine's epoch.
-enum file_state { FILE_UNKNOWN, FILE_MISSING, FILE_PRESENT, FILE_CLAIMED, FILE_QCOW2 };
+// The result of disk.probe. Hosts exchange these numbers. A claimed file has a machine's epoch,
+// and a stale one is an old, incomplete or replicated copy of such a file.
+enum file_state { FILE_UNKNOWN, FILE_MISSING, FILE_PRESENT, FILE_CLAIMED, FILE_QCOW2, FILE_STALE };
 
 // The worker's task "disks". `request` has:
 //

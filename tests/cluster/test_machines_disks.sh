@@ -104,6 +104,11 @@ says "and nothing is left of both" 0 "" ls -A -I .ferry-storage "$work/own1"
 quiet on 1 vm create reader --stopped --kernel "$guest" --memory 32M --disk "own:$(basename "$work"/own2/db-????????),ro"
 check "a machine isn't deleted with a disk that another one reads" refuses "shares a disk.*'reader'" on 1 vm delete db
 
+require "a disk is detached after a migration" eval 'create roamer --disk own:1M --disk own:roamer.img,size=1M && migrate roamer h2 &&
+    stop roamer && quiet on 1 set roamer --remove disk1 && quiet on 1 migrate roamer h1 --offline'
+check "its stale copy can't be attached instead" refuses "only has a stale copy" on 1 set roamer --disk own:roamer.img
+quiet on 1 vm delete roamer --wait
+
 # ---- bases ----
 truncate -s 1M "$work/all/base.img"
 create golden --disk all:base.img && stop golden

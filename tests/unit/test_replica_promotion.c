@@ -90,6 +90,23 @@ START_TEST(a_later_epoch_takes_it_back_without_a_gap)
 }
 END_TEST
 
+static int begin_oversized_copy(void)
+{
+    json_auto_t *request = scene_parse("{'images': [{'index': 0, 'size': 4, "
+                                       "'stored': 1000000000000000000, 'uuid': '" DISK "'}]}");
+    return replica_files_open(&replica, job, &err)
+               ?: replica_files_begin(&replica, request, &reply, &err);
+}
+
+START_TEST(a_new_copy_only_starts_if_it_fits)
+{
+    begin_with_promoted_replica();
+    ck_assert_int_eq(run_worker(begin_oversized_copy, LATER_EPOCH), 0); // only an update
+    scene_put("@", SCENE_GONE);
+    ck_assert_int_eq(run_worker(begin_oversized_copy, LATER_EPOCH), ENOSPC);
+}
+END_TEST
+
 START_TEST(a_modified_image_is_no_longer_complete)
 {
     begin_with_promoted_replica();
@@ -106,6 +123,7 @@ int main(void)
     tcase_add_test(tests, the_old_epoch_leaves_it_ready_for_a_start);
     tcase_add_test(tests, a_later_epoch_takes_it_back_without_a_gap);
     tcase_add_test(tests, a_modified_image_is_no_longer_complete);
+    tcase_add_test(tests, a_new_copy_only_starts_if_it_fits);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

@@ -380,6 +380,27 @@ static int replica_files_open_update(struct replica_files *replica, uint64_t *mi
     return replica_files_fail(MIN(replica->files[REPLICA_VARIABLES].fd, 0), err);
 }
 
+// A first copy that can't be completed would only take the space that the pool's machines need.
+static int replica_files_check_space(const struct replica_files *replica)
+{
+    uint64_t needed = 0; // by the latest disks on `device`
+    dev_t device = 0;
+    const json_t *image;
+    size_t i;
+    json_array_foreach (json_object_get(replica->begun, "images"), i, image) {
+        const struct replica_file *file = &replica->files[json_field_number(image, "index")];
+        const uint64_t stored = json_field_number(image, "stored");
+        struct stat st;
+        if (!file->is_direct || fstat(file->fd, &st) != 0 || stored <= (uint64_t)st.st_blocks * 512)
+            continue;
+        needed = (st.st_dev == device ? needed : 0) + stored - (uint64_t)st.st_blocks * 512;
+        device = st.st_dev;
+        if (free_space_check(file->fd, needed))
+            return -ENOSPC;
+    }
+    return 0;
+}
+
 int replica_files_begin(struct replica_files *replica, json_t *request, json_t **reply,
                         struct error *err)
 {
@@ -411,7 +432,7 @@ int replica_files_begin(struct replica_files *replica, json_t *request, json_t *
         replica->files[i].is_direct =
             !json_list_find(images, "path", replica->config.disks[i].path);
     *reply = json_pack("{s:O*, s:I}", "state", replica->state, "missing", (json_int_t)missing);
-    return replica_files_fail(r, err);
+    return replica_files_fail(r ?: replica_files_check_space(replica), err);
 }
 
 static int replica_files_append(struct replica_files *replica, const struct replica_frame *frame,

@@ -33,10 +33,10 @@ struct replica_files {
 int replica_files_open(struct replica_files *replica, const json_t *job, struct error *err);
 
 // Starts an update. The request is {images, files, variables_size}, where `images` has
-// {index, size, uuid, branch} for each disk, and `files` has {size, digest} for each read-only
-// file. Takes over old copies of the disks, and moves diverged ones aside. Writes nothing if the
-// replica is already set up. *reply returns {state, missing}: the state, if any, and a bit for
-// each `file` that has no contents yet.
+// {index, size, stored, uuid, branch} for each disk (`stored` is its allocated bytes), and `files`
+// has {size, digest} for each read-only file. Takes over old copies of the disks, and moves
+// diverged ones aside. Writes nothing if the replica is already set up. *reply returns {state,
+// missing}: the state, if any, and a bit for each `file` that has no contents yet.
 int replica_files_begin(struct replica_files *replica, json_t *request, json_t **reply,
                         struct error *err);
 // Stores a REPLICA_DATA or REPLICA_ZERO frame.

@@ -264,12 +264,15 @@ static json_t *replica_sender_describe(const struct replica_sender *s, struct er
     size_t i;
     for (unsigned disk = 0; disk < s->op.config.disk_count; disk++) {
         const struct disk_identity *identity = &s->op.config.disks[disk].identity;
-        if (!s->op.config.disks[disk].no_backup)
-            json_array_append_new(images,
-                                  json_pack("{s:i, s:I, s:s, s:I}", "index", (int)disk, "size",
-                                            (json_int_t)s->source.disks[disk].size, "uuid",
-                                            uuid_format(&identity->uuid, uuid), "branch",
-                                            (json_int_t)disk_identity_state(identity)));
+        struct stat file = {0};
+        if (s->op.config.disks[disk].no_backup)
+            continue;
+        stat(s->op.config.disks[disk].path, &file);
+        json_array_append_new(images, json_pack("{s:i, s:I, s:I, s:s, s:I}", "index", (int)disk,
+                                                "size", (json_int_t)s->source.disks[disk].size,
+                                                "stored", (json_int_t)file.st_blocks * 512, "uuid",
+                                                uuid_format(&identity->uuid, uuid), "branch",
+                                                (json_int_t)disk_identity_state(identity)));
     }
     json_array_foreach (json_object_get(s->job.request, "files"), i, path) {
         auto_close int fd = replica_sender_open_file(json_string_value(path), err);
