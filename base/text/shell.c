@@ -15,6 +15,11 @@ bool shell_is_plain(const char *text)
     return !*text;
 }
 
+const char *shell_plain_or(const char *text, const char *placeholder)
+{
+    return shell_is_plain(text) ? text : placeholder;
+}
+
 void shell_print_word(FILE *out, const char *text)
 {
     const char *quote = *text && shell_is_plain(text) ? "" : "'";

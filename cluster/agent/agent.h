@@ -54,6 +54,7 @@ struct replica_progress {
     uint64_t confirmed_ns;
     char problem[RECORD_TEXT_SIZE]; // why updates keep failing, or ""
     uint64_t promoted_ms; // on the replica's host: the time of the state that a start will use
+    bool is_modified;     // and whether another program has written to the replica since
 };
 
 struct local_view {

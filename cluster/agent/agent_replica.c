@@ -177,7 +177,7 @@ void agent_take_over_replica(const struct step *s, struct owner_record *owner)
         owner->replica.max_loss_ns = 0;
     replica_follow_holder(owner, s->self->host);
     own_disks_set_holder(owner, record_view_host(s->view, s->self->host));
-    const bool is_exact = replica_is_exact(&s->owner->replica);
+    const bool is_exact = replica_is_exact(&s->owner->replica) && !s->local->replica.is_modified;
     // The old disks may have later writes, so the replica starts a new branch.
     owner->disks.is_forced |= !is_exact;
     owner->replica.failover = (struct replica_failover){

@@ -20,6 +20,7 @@ struct preparation {
     // Until then, a worker that is stopped gets SIGTERM instead of SIGKILL; CLOCK_BOOTTIME.
     uint64_t kill_ns;
     uint64_t replica_ms;         // after a replica was promoted: the time of its state
+    bool is_replica_modified;    // and whether another program has written to it since
     uint64_t epoch;              // of the owner record for which the worker was started
     uint64_t mod;                // revision of the machine record for which the worker was started
     char text[RECORD_TEXT_SIZE]; // the worker's progress, or its error

@@ -192,7 +192,8 @@ void replica_driver_report(struct agent_driver *driver, struct agent_slot *slot)
 {
     const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
     struct replica_progress *progress = &slot->report.view.replica;
-    *progress = (struct replica_progress){.promoted_ms = progress->promoted_ms};
+    *progress = (struct replica_progress){.promoted_ms = progress->promoted_ms,
+                                          .is_modified = progress->is_modified};
     if (!slot->sends_replica || !entry)
         return;
     json_auto_t *report =

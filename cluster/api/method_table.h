@@ -134,7 +134,7 @@ const struct api_method_entry api_methods[] = {
           .values = "all|here"}),
      RESULT({"replicas", API_OBJECTS, "", .fields = replica_fields})},
     {"vm.replica", METHOD(api_vm_replica), API_VIEWER, .slow = true,
-     .for_tenants = "host holder exact time_ms", .verb = "GET",
+     .for_tenants = "host holder exact modified time_ms", .verb = "GET",
      .path = "/v1/machines/{name}/replica",
      .summary = "Describes the data that a start from the machine's replica would use. Fails if "
                 "such a start isn't possible now.",
@@ -142,6 +142,7 @@ const struct api_method_entry api_methods[] = {
      RESULT({"host", API_STRING, "the host that keeps the replica"},
             {"holder", API_STRING, "the host that has the machine's own disks"},
             {"exact", API_BOOLEAN, "the replica has all of the machine's writes"},
+            {"modified", API_BOOLEAN, "its files may have changed since the last update"},
             {"time_ms", API_INTEGER, "the time of the replica's data, in ms since 1970"})},
     {"vm.show", METHOD(api_vm_show), API_VIEWER,
      .for_tenants = TENANT_MACHINE TENANT_NIC

@@ -112,6 +112,11 @@ int replica_check_reachable(const struct record_view *view, const struct machine
     if (!host || !host->status.mod || host->status.fenced)
         return error_set(err, EBUSY, "the replica of '%s' is on host '%s', which is down", name,
                          replica);
+    if (host->host.draining)
+        return error_set(err, EBUSY,
+                         "the replica of '%s' is on host '%s', which is drained. First run: ferry "
+                         "cluster undrain %s",
+                         name, replica, replica);
     return 0;
 }
 

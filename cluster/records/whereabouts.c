@@ -505,8 +505,9 @@ static void whereabouts_propose_pool(const struct whereabouts *where, const stru
                                      char lines[RECORD_TEXT_SIZE])
 {
     // A pool in one of these directories would hand the host or an account to remote operators.
-    static const char sensitive[] = "/@(@(bin|boot|dev|etc|lib|lib64|proc|run|sbin|sys|usr)?(/*)|"
-                                    "home?(/+([!/]))|root|opt|tmp|var?(/lib?(/ferry)|/log|/tmp))";
+    static const char sensitive[] =
+        "/@(@(bin|boot|dev|etc|lib|lib64|proc|run|sbin|sys|usr)?(/*)|"
+        "home?(/+([!/]))|root|@(root|home/*)/.*|opt|tmp|var?(/lib?(/ferry)|/log|/tmp))";
     char path[PATH_MAX], name[NAME_LIMIT + 2], line[RECORD_TEXT_SIZE];
     if (file->class != RESOURCE_PINNED || file->kind == RESOURCE_SOCKET ||
         (file->pool[0] && !file->is_outside) || facts_resolve(where->facts, file->name, path, NULL))

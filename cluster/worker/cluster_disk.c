@@ -303,6 +303,7 @@ int cluster_disk_make(json_t *request, cluster_image_source *source, struct erro
     json_auto_t *markers = json_incref(json_object_get(request, "markers"));
     json_auto_t *replica = json_incref(json_object_get(request, "replica"));
     uint64_t replica_ms = 0;
+    bool is_modified = false;
     json_object_del(request, "replica");
     json_object_del(request, "markers");
     json_object_del(request, "restore");
@@ -312,7 +313,7 @@ int cluster_disk_make(json_t *request, cluster_image_source *source, struct erro
     if (!r)
         r = storage_markers_check(&p.config, markers, err);
     if (!r && replica)
-        r = replica_files_promote(replica, &replica_ms, err);
+        r = replica_files_promote(replica, &replica_ms, &is_modified, err);
     if (!r && replica)
         cluster_snapshots_apply_removals(&p.config, json_field_text(replica, "removed_snapshots"));
     if (!r && p.copy) // first, or the volumes of restored disks would be created empty
@@ -328,7 +329,8 @@ int cluster_disk_make(json_t *request, cluster_image_source *source, struct erro
                                   json_string_value(runtime_dir), err);
     }
     if (!r && replica)
-        printf(CLUSTER_DISK_REPLICA_TIME "%" PRIu64 "\n", replica_ms);
+        printf(CLUSTER_DISK_REPLICA_TIME "%" PRIu64 "%s\n", replica_ms,
+               is_modified ? CLUSTER_DISK_REPLICA_MODIFIED : "");
     machine_config_free(&p.config);
     json_decref(p.image);
     json_decref(p.volumes);

@@ -20,7 +20,8 @@ typedef int cluster_image_source(const json_t *cluster, const struct image_store
 
 // If the request of cluster_disk_make() has "replica", a job for replica_files_promote(), the last
 // line of its output is this text and the time of the replica's state, in ms since 1970.
-#define CLUSTER_DISK_REPLICA_TIME "starting from the replica, at time "
+#define CLUSTER_DISK_REPLICA_TIME     "starting from the replica, at time "
+#define CLUSTER_DISK_REPLICA_MODIFIED ", modified since" // follows the time, if that applies
 
 // Creates a machine's files. `request` is the machine's configuration, plus the "volumes" to
 // create in pools and the snapshot to "restore" (cluster_snapshots.h). The request is modified.

@@ -11,6 +11,7 @@
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
+#include "base/text/shell.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_map.h"
 
@@ -133,7 +134,7 @@ static int overlay_mark_recover(int reading, const char *path, const struct bloc
                          "deliberately replaced it with a standalone image, delete its .map file. "
                          "If not, keep the .map file and restore a snapshot or backup. To salvage "
                          "what's left, run: ferry disk export --salvage %s recovered.img",
-                         path, path);
+                         path, shell_plain_or(path, "FILE"));
     if (found < 0)
         return error_set_errno(err, (int)-found, "cannot read '%s'", path);
     const uint64_t size = overlay_disk_size((uint64_t)end);

@@ -2,6 +2,7 @@
 #include <string.h>
 
 #include "base/json_fields.h"
+#include "base/text/shell.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/hung_storage.h"
 #include "host/disks/inventory.h"
@@ -73,7 +74,7 @@ static int inventory_check_overlays(const char *root, const char *machine_name, 
                              path, name, machine->name, disk->number);
         return error_set(err, EBUSY,
                          WOULD_DESTROY("disk") "remove the dependent disk: ferry disk rm %s", path,
-                         name, name);
+                         name, shell_plain_or(name, "DISK"));
     }
     return 0;
 }

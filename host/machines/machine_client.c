@@ -11,6 +11,7 @@
 #include "base/json_fields.h"
 #include "base/retry.h"
 #include "base/wait_ready.h"
+#include "host/machines/forwarding.h"
 #include "host/machines/machine_scope.h"
 #include "host/machines/run_record.h"
 #include "host/machines/saved_machine.h"
@@ -64,12 +65,34 @@ static int machine_client_describe_dead(const struct runtime_dir *dir, const cha
     return -ESRCH;
 }
 
+// A temporary or cluster machine leaves nothing else behind, but `ferry ps` still lists it.
+static bool machine_client_is_only_forwarded(const struct runtime_dir *dir, const char *name,
+                                             struct error *note)
+{
+    json_auto_t *nics = forwarding_list(dir->path, NULL);
+    const json_t *nic = json_list_find(nics, "name", name);
+    const json_t *managed = json_list_find(nics, "cluster_name", name);
+    if (nic)
+        error_set(note, ENOENT,
+                  "'%s' migrated to %s, and this host only forwards its traffic. To stop that, "
+                  "run: ferry migrate --stop-forwarding %s",
+                  name, json_field_text(nic, "target"), name);
+    else if (managed)
+        error_set(note, ENOENT,
+                  "'%s' migrated to another cluster host. Start ferryd here, or use that host",
+                  name);
+    return nic || managed;
+}
+
 int machine_client_refuse_absent(const struct runtime_dir *dir, const char *name, struct error *err)
 {
     struct error why;
     if (machine_client_is_elsewhere(dir, name, err))
         return -ESRCH;
-    if (!saved_machine_exists(machine_client_find_option(dir, name), name))
+    const bool exists = saved_machine_exists(machine_client_find_option(dir, name), name);
+    if (!exists && machine_client_is_only_forwarded(dir, name, err))
+        return -ENOENT;
+    if (!exists)
         return error_set(err, ENOENT,
                          "machine '%s' not found. To list machines, run `ferry ps -a` (or `ferry "
                          "vm ls` in a cluster)",

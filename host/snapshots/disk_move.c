@@ -8,6 +8,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/text/shell.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
@@ -122,7 +123,7 @@ static int disk_move_check_users(const struct move *move, struct error *err)
         return error_set(err, EINVAL,
                          "'%s' uses a relative path to its backing file. Make it absolute first: "
                          "qemu-img rebase -u -b %s -F FORMAT %s",
-                         from, backing, from);
+                         from, shell_plain_or(backing, "BACKING"), shell_plain_or(from, "DISK"));
     return inventory_check_unneeded(move->inventory, from, move->machine, err);
 }
 

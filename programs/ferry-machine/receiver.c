@@ -232,6 +232,14 @@ static int receiver_provide_files(struct receiver *receiver, const struct machin
         const struct disk_config *disk = &request->grants->devices.disks[i];
         const struct disk_config *sent = &config->disks[i];
         const char *path = disk->base ?: disk->path;
+        // An operator can edit the record without the process, and so give another file this path.
+        if (receiver->pinned_files >> (2 + i) & 1 &&
+            incoming_files_is_missing(request->lease, path) &&
+            !machine_offer_has_file(&migration_target_description(request->incoming)->offer, disk))
+            return error_set(err, EXDEV,
+                             "the running machine uses a different file than '%s' for disk%u. "
+                             "Restart the machine before you migrate it",
+                             path, disk->number);
         if (receiver->creatable_files >> (2 + i) & 1 && sent->number == disk->number &&
             !sent->base == !disk->base && sent->read_only == disk->read_only &&
             strcmp(basename(path), "seed.iso") != 0 &&

@@ -21,6 +21,15 @@ check "but not on to a member that doesn't have the kernel" not on 3 migrate web
 invariant "so the client host hasn't created it there" test ! -e "$work/private2/vmlinuz"
 check "the machine can return to a member that has it" on 3 migrate web h1
 
+head -c 64K /dev/zero | tee "$work/private1/tools.iso" >"$shared/forged.iso"
+require "root gives a machine an ISO outside all pools" on 1 vm create tools --kernel "$guest" --append test=idle --memory 32M \
+    --disk "$work/private/tools.iso,ro" --disk shared:forged.iso,ro --wait
+swapped=$(machine_field tools 'description.disks | {disks: [.[0] + {path: .[1].path}, .[1] + {path: .[0].path}]} | tojson')
+edit() { quiet on 1 cluster api vm.set name=tools "revision=$(machine_field tools revision)" "$1=$swapped"; }
+require "its record swaps that ISO with another one" eval 'edit next && edit now'
+says "which a migration notices" 1 "*uses a different file*" on 1 migrate tools h2
+invariant "before it creates the file" test ! -e "$work/private2/tools.iso"
+
 for i in 1 2; do ln -s "$work/outside" "$work/ssd$i/.replicas"; done
 require "a machine is replicated" on 1 vm create db --kernel "$guest" --append test=idle --memory 32M --disk ssd:1M --replica auto \
     --max-loss 70s --wait

@@ -30,6 +30,16 @@ is_exact() { quiet on 3 stop db && await replica_is db exact "$1"; }
 swaps() { is_exact "$2" && quiet on 3 start db --from-replica --yes && await replica_is db current "$1" && not has_lost_disks "${1#h}"; }
 check "a manual failover that loses nothing keeps no second copy either" eval 'swaps h1 h2 && swaps h2 h1'
 
+disk=$(machine_field db 'description.disks[1].path[4:]' 3)
+tamper() { printf tampered | dd of="$work/ssd$1/$disk" bs=1 seek=8388000 conv=notrunc status=none; }
+is_exact h2 && tamper 2
+check "a replica that another program modified is repaired" eval 'quiet on 3 start db && await replica_is db current h2 && is_exact h2 && replica_matches db'
+tamper 2
+says "a failover to such a replica warns" 0 "*another program has modified*" on 3 start db --from-replica --yes
+invariant "and keeps the intact disks" await has_lost_disks 1
+await replica_is db current h1 && rm "$work"/ssd1/*.lost-*
+swaps h2 h1
+
 require "the host shuts down again" shuts_down 1
 disk=$work/ssd1/$(machine_field db 'description.disks[0].path[4:]' 3)
 printf repaired | dd of="$disk" conv=notrunc status=none
@@ -53,7 +63,9 @@ check "the status offers the replica to a machine that has lost its disks" await
 says "and so does ferry why" 0 "'db' needs attention*--from-replica*" on 1 why db
 quiet on 3 stop db
 says "a deletion that keeps the disks doesn't destroy the replica" 1 "*its replica would be deleted*--from-replica*" on 3 vm rm db --keep-disks --yes
-quiet on 3 cluster drain h2
+quiet on 3 cluster drain h1
+says "a drained host doesn't take over" 1 "*undrain h1*" on 3 start db --from-replica --yes
+quiet on 3 cluster undrain h1 && quiet on 3 cluster drain h2
 check "the machine starts from it, even if its own host is drained" eval 'await quiet on 3 start db --from-replica --yes --timeout 10s && runs_on db h1'
 quiet on 3 cluster undrain h2
 check "the empty mount point is rejected for the new replica" await status_warns "'db'.*behind: .*isn't recognized" 3

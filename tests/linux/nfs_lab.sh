@@ -36,7 +36,7 @@ prove() (
     facts 2 --host-pool "data=$work/nfs2/pool"
     facts 3 --host-pool data=/srv/disks/pool
     require "three hosts form a cluster" hosts_start 3
-    has_states() { [ "$(on 1 cluster storage --format json | jq -r '[.[].state] | join(" ")')" = "$1" ]; }
+    has_states() { [ "$(on 1 cluster storage --format json | jq -r '[.[] | select(.storage == "data:") | .state] | join(" ")')" = "$1" ]; }
     require "a machine gets a disk on NFS" quiet on 1 vm create db --wait --timeout 200s --kernel "$guest" --append test=idle \
         --memory 32M --host h1 --disk data:1M
     check "all hosts prove the pool" await has_states "shared shared shared"

@@ -245,6 +245,7 @@ INTO_CONFIG_JSON = re.compile(
     r"|\bjson_loads\([^;]*(?:\.|->)(?:config_text|next)\b"
     r"|hardware(?:\.|->)settings|(?:spec|record)(?:\.|->)stored\b|\bguest_(?:disk_to_json|nic_to_json|hardware_put_settings)")
 OTHER_FORMATS = {
+    "cluster/api/backups/restore.c": "nets",
     "cluster/api/backups/restore_plan.c": "nets",
     "cluster/api/methods/api_disks.c": "disks",
     "cluster/api/methods/api_networks.c": "nets",

@@ -37,7 +37,7 @@ static int copy_disk(void)
 static int promote(void)
 {
     uint64_t time_ms;
-    return replica_files_promote(job, &time_ms, &err);
+    return replica_files_promote(job, &time_ms, &(bool){0}, &err);
 }
 
 // A worker only releases the replica by exiting, so each one needs a process. Returns its errno.

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/text/shell.h"
 #include "devices/block/block_nbd.h"
 #include "vmm/config/machine_config_internal.h"
 
@@ -100,5 +101,5 @@ int disk_config_refuse_qcow2(const char *path, const char *what, struct error *e
     return error_set(err, ENOTSUP,
                      "%s can't use qcow2 disk '%s'. To convert it to raw, run: qemu-img convert -f "
                      "qcow2 -O raw %s NAME.img",
-                     what, path, path);
+                     what, path, shell_plain_or(path, "FILE"));
 }

@@ -290,3 +290,14 @@ bool machine_offer_list_dropped(const struct machine_config *config,
             text_list_add(out, MACHINE_OFFER_DROPPED_SIZE, ", ", "%s", settings[i].name);
     return out[0];
 }
+
+bool machine_offer_has_file(const struct machine_offer *offer, const struct disk_config *disk)
+{
+    for (unsigned i = 0; i < offer->hardware.disk_count; i++) {
+        const struct offered_disk *offered = &offer->disks[i];
+        if (offer->hardware.disks[i].number == disk->number)
+            return strcmp((disk->base ? offered->base : offered->path).unchecked ?: "",
+                          disk->base ?: disk->path) == 0;
+    }
+    return false;
+}

@@ -81,3 +81,6 @@ int machine_offer_confirm(struct machine_offer *offer, const struct machine_conf
 enum { MACHINE_OFFER_DROPPED_SIZE = 120 };
 bool machine_offer_list_dropped(const struct machine_config *config,
                                 char out[MACHINE_OFFER_DROPPED_SIZE]);
+// Whether the source's disk with the same number has the base of `disk`, or its path if there is no
+// base.
+bool machine_offer_has_file(const struct machine_offer *offer, const struct disk_config *disk);

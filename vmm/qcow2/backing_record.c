@@ -8,6 +8,7 @@
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
 #include "base/log.h"
+#include "base/text/shell.h"
 #include "devices/block/block_base.h"
 
 enum { SLOW_DIGEST_BYTES = 256 << 20 };
@@ -96,7 +97,8 @@ static int backing_compare(const struct qcow2_chain *chain, const struct backing
             "original backing file or accept the change. Accepting it is safe only if the file was "
             "simply recompressed, if the disk was committed, rebased or recreated, or if you plan "
             "to overwrite the disk. To accept, run: ferry disk accept-backing %s",
-            basename(chain->layers[0].path), chain->layers[i].path, chain->layers[0].path);
+            basename(chain->layers[0].path), chain->layers[i].path,
+            shell_plain_or(chain->layers[0].path, "DISK"));
     if (use >= BACKING_UPDATE)
         fprintf(
             stderr,
@@ -182,7 +184,7 @@ int backing_record_check(const struct qcow2_chain *chain, enum backing_use use, 
             "cannot verify the disk's backing files: metadata file '%s' is unreadable, corrupt or "
             "not owned by the disk's owner. If you're sure the backing files are unmodified, "
             "regenerate it: ferry disk accept-backing %s",
-            path, chain->layers[0].path);
+            path, shell_plain_or(chain->layers[0].path, "DISK"));
     const int r = backing_examine(chain, use, entries, err);
     if (!r && use >= BACKING_UPDATE &&
         (file_range_write(fd, entries, sizeof(entries), 0) != 0 || fdatasync(fd) != 0))

@@ -8,6 +8,7 @@
 #include "base/crc32c.h"
 #include "base/files/confined_path.h"
 #include "base/retry.h"
+#include "base/text/shell.h"
 #include "devices/block/block_image.h"
 
 // ---- locks ----
@@ -111,7 +112,7 @@ static int qcow2_chain_check_header(const char *path, const struct qcow2_header 
     return error_set(err, EINVAL,
                      "disk image '%s' doesn't specify a supported backing format (raw or qcow2). "
                      "To set it, run: qemu-img rebase -u -b FILE -F FORMAT %s",
-                     path, path);
+                     path, shell_plain_or(path, "IMAGE"));
 }
 
 // ---- the chain ----
@@ -130,11 +131,12 @@ static const char *qcow2_chain_find_allowed(const struct disk_config *disk, cons
         if (stat(disk->backing[i], &allowed) == 0 && allowed.st_dev == named.st_dev &&
             allowed.st_ino == named.st_ino)
             return disk->backing[i];
-    error_set(err, EPERM,
-              "disk image '%s' needs access to its backing file. To let the guest read that file, "
-              "append ',backing=%s' to the --disk value (<backingStore> in libvirt). If the disk "
-              "already belongs to a machine, use `ferry set NAME --disk ID,backing=...`",
-              path, backing);
+    error_set(
+        err, EPERM,
+        "disk image '%s' needs access to its backing file '%s'. To let the guest read that file, "
+        "append ',backing=%s' to the --disk value (<backingStore> in libvirt). If the disk "
+        "already belongs to a machine, use `ferry set NAME --disk ID,backing=...`",
+        path, backing, shell_plain_or(backing, "FILE"));
     return NULL;
 }
 

@@ -118,22 +118,15 @@ static int restore_check_replica(const struct restoring *restoring)
 {
     struct api_call *call = restoring->call;
     const struct machine_entry *entry = restoring->original;
-    const struct replica_record *replica = &entry->owner.replica;
     const char *name = restoring->machine.name;
     if (!replica_may_exist(&call->view, entry))
         return 0;
-    if (replica->state != REPLICA_BEHIND)
-        return api_refuse(call, EBUSY,
-                          "cannot restore '%s': its replica on host '%s' may have newer data. To "
-                          "use the replica, run `ferry start %s --from-replica`. To discard it, "
-                          "run `ferry set %s --replica off`, and then repeat this command",
-                          name, replica->host, name, name);
-    json_array_append_new(
-        restoring->notes,
-        json_sprintf(
-            "the replica on host '%s' is being discarded, although it may be newer than the backup",
-            replica->host));
-    return 0;
+    // Even a replica that is recorded as behind is usually newer than a backup.
+    return api_refuse(call, EBUSY,
+                      "cannot restore '%s': its replica on host '%s' may have newer data. To "
+                      "use the replica, run `ferry start %s --from-replica`. To discard it, "
+                      "run `ferry set %s --replica off`, and then repeat this command",
+                      name, entry->owner.replica.host, name, name);
 }
 
 static int restore_decide_known(struct restoring *restoring)

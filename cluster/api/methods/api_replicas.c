@@ -259,13 +259,11 @@ int api_vm_replica(struct api_call *call)
 
 static json_t *api_replicas_describe_lost_disk(const char *host, const json_t *pool)
 {
-    const char *file = json_field_text(pool, "lost_disk");
-    // Operators choose these names, and root may paste the command into a shell.
-    const bool is_plain = shell_is_plain(file);
     return json_sprintf("host '%s' still has disks from before a failover, which may have writes "
                         "that didn't reach the replica. Delete each one when you no longer need "
                         "it, starting with: ferry disk rm --host %s %s:%s",
-                        host, host, json_field_text(pool, "name"), is_plain ? file : "FILE");
+                        host, host, shell_plain_or(json_field_text(pool, "name"), "POOL"),
+                        shell_plain_or(json_field_text(pool, "lost_disk"), "FILE"));
 }
 
 void api_replicas_warn_of_lost_disks(const struct record_view *view, json_t *warnings)

@@ -9,6 +9,7 @@
 #include "base/crc32c.h"
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
+#include "base/files/file_stamp.h"
 #include "base/files/free_space.h"
 #include "base/files/json_file.h"
 #include "base/files/replace_file.h"
@@ -111,6 +112,47 @@ static int replica_files_drop_stale_state(struct replica_files *replica)
                : replica_files_save_state(replica, NULL);
 }
 
+// Whether another program has written to the image since the state was saved. An interrupted update
+// can look the same, so this may only cause extra work.
+static bool replica_files_is_modified(const json_t *image)
+{
+    const uint64_t mtime_ns = json_field_number(image, "mtime_ns");
+    return mtime_ns && mtime_ns != file_stamp_read(json_field_text(image, "path")).mtime_ns;
+}
+
+static bool replica_files_are_modified(const json_t *state)
+{
+    const json_t *image;
+    size_t i;
+    json_array_foreach (json_object_get(state, "images"), i, image)
+        if (replica_files_is_modified(image))
+            return true;
+    return false;
+}
+
+// Saves `state` with the images' current modification times, after ferry has changed them.
+static int replica_files_save_stamped(struct replica_files *replica, json_t *state)
+{
+    json_t *image;
+    size_t i;
+    json_array_foreach (json_object_get(state, "images"), i, image)
+        if (json_object_get(image, "point") || !json_object_get(image, "mtime_ns"))
+            json_field_set_number(image, "mtime_ns",
+                                  file_stamp_read(json_field_text(image, "path")).mtime_ns);
+    return replica_files_save_state(replica, json_incref(state));
+}
+
+// Removes the points of modified images, which makes the sender compare them with the disks.
+static int replica_files_distrust_modified(struct replica_files *replica)
+{
+    bool has_changed = false;
+    json_t *image;
+    size_t i;
+    json_array_foreach (json_object_get(replica->state, "images"), i, image)
+        has_changed |= replica_files_is_modified(image) && json_object_del(image, "point") == 0;
+    return has_changed ? replica_files_save_state(replica, json_incref(replica->state)) : 0;
+}
+
 // If the image is a user's own file, keep it as an old copy.
 static int replica_files_delete_image(const char *path, const struct uuid *machine,
                                       struct error *err)
@@ -198,7 +240,7 @@ static int replica_files_replay(const struct replica_files *replica, const json_
                                     buffer + REPLICA_HEADER_SIZE);
     }
     for (i = 0; i < REPLICA_FIRST_FILE; i++) {
-        if (!r && fds[i] >= 0 && fdatasync(fds[i]) != 0)
+        if (!r && fds[i] >= 0 && fsync(fds[i]) != 0)
             r = -errno;
         cleanup_close(&fds[i]);
     }
@@ -228,9 +270,11 @@ int replica_files_apply(struct replica_files *replica, struct error *err)
     const bool applies = !r && replica_files_match(state, &replica->config.uuid, false);
     if (applies)
         r = replica_files_replay(replica, state, buffer)
-                ?: replica_files_save_state(replica, json_incref(state));
+                ?: replica_files_save_stamped(replica, state);
     else if (!r && state && replica->state) // the update may have been applied in part
         r = replica_files_save_state(replica, NULL);
+    else if (!r && replica->state) // it only allocated blocks. A full pool must not keep the log
+        replica_files_save_stamped(replica, replica->state);
     if (!r && (ftruncate(replica->log, 0) != 0 || fdatasync(replica->log) != 0))
         r = -errno;
     // Delete the images of disks that were detached.
@@ -426,7 +470,7 @@ int replica_files_begin(struct replica_files *replica, json_t *request, json_t *
         r = replica_files_adopt_old_copies(replica);
     if (!r && replica_files_open_update(replica, &missing, err))
         return -err->code;
-    r = r ?: replica_files_drop_stale_state(replica);
+    r = r ?: replica_files_drop_stale_state(replica) ?: replica_files_distrust_modified(replica);
     const json_t *images = json_object_get(replica->state, "images");
     for (unsigned i = 0; i < replica->config.disk_count; i++)
         replica->files[i].is_direct =
@@ -608,7 +652,8 @@ int replica_files_describe(json_t *job, json_t **result, struct error *err)
     if (machine_config_read(&config, json_object_get(job, "description"), ORIGIN_HOST, err) ||
         replica_files_check_complete(state, &config, job, err))
         return -err->code;
-    *result = json_pack("{s:I}", "time_ms", (json_int_t)replica_files_find_time(job, state));
+    *result = json_pack("{s:I, s:b}", "time_ms", (json_int_t)replica_files_find_time(job, state),
+                        "modified", replica_files_are_modified(state));
     return 0;
 }
 
@@ -628,7 +673,8 @@ static int replica_files_install_variables(const struct replica_files *replica, 
     return replica_files_fail(replica_files_copy(from, to) ?: sync_directory_of(path), err);
 }
 
-int replica_files_promote(const json_t *job, uint64_t *time_ms, struct error *err)
+int replica_files_promote(const json_t *job, uint64_t *time_ms, bool *is_modified,
+                          struct error *err)
 {
     struct replica_files replica;
     const json_t *image;
@@ -637,6 +683,7 @@ int replica_files_promote(const json_t *job, uint64_t *time_ms, struct error *er
         replica_files_check_complete(replica.state, &replica.config, job, err))
         return -err->code;
     *time_ms = replica_files_find_time(job, replica.state);
+    *is_modified = replica_files_are_modified(replica.state);
     json_field_set_number(replica.state, "promoted", json_field_number(job, "epoch"));
     int r = replica_files_fail(replica_files_save_state(&replica, json_incref(replica.state)), err);
     r = r ?: replica_files_install_variables(&replica, err);

@@ -57,9 +57,11 @@ enum { REPLICA_DIGEST_LENGTH = 1 << 20 };
 
 // Turns the replica into disks that a forced start can claim. The job needs "description",
 // "copied", "directory", "epoch" (for the disks' marks), and "least_epoch" (of the replica's
-// state). May be repeated. *time_ms returns the time of that state.
-int replica_files_promote(const json_t *job, uint64_t *time_ms, struct error *err);
-// Returns {time_ms} for the job's "directory", or fails if there's no complete replica.
+// state). May be repeated. *time_ms returns the time of that state, and *is_modified whether
+// another program may have written to an image since.
+int replica_files_promote(const json_t *job, uint64_t *time_ms, bool *is_modified,
+                          struct error *err);
+// Returns {time_ms, modified} for the job's "directory", or fails if there's no complete replica.
 int replica_files_describe(json_t *job, json_t **result, struct error *err);
 // Records that the state was still exact at this time, without writing to the pool.
 void replica_files_note_time(const struct replica_files *replica, uint64_t time_ms);

@@ -35,6 +35,9 @@ int vm_replica_confirm_start(const struct common_options *common, const char *na
               ? "The machine hasn't run since then.\n"
               : "The machine will lose all writes made after that time.\n",
           stderr);
+    // While the machine runs, an interrupted update can look like a modification.
+    if (json_field_flag(replica, "exact") && json_field_flag(replica, "modified"))
+        fputs("warning: another program has modified the replica's files since then\n", stderr);
     fprintf(stderr, "Its snapshots stay on host '%s', along with any disks that are still there.\n",
             output_text_of(replica, "holder"));
     return vm_confirm(yes, name, err);

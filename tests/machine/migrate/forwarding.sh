@@ -126,6 +126,10 @@ for host in 1 2 3; do
     require "host $host frees the port" await has_no_helpers $host
 done
 
+require "a temporary machine migrates" eval 'start brief "" --rm --net user,tcp=8099:7 && on 1 migrate brief 2'
+says "its old host knows where it went" 1 "*migrated to 2*--stop-forwarding brief*" on 1 info brief
+on 2 kill brief >/dev/null && on 1 migrate --stop-forwarding brief >/dev/null 2>&1
+
 # The port for logins is no published port.
 require "a machine has only a login" start shell port=22 --net user,tcp=127.0.0.1/20022:22,allow=none
 require "a user logs in" stream_open login 1 127.0.0.1 20022
