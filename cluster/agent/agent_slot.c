@@ -1,5 +1,6 @@
 #include "cluster/agent/agent_slot.h"
 
+#include <fnmatch.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/param.h>
@@ -13,6 +14,7 @@
 #include "cluster/agent/deadline.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/path_policy.h"
+#include "cluster/records/tombstones.h"
 #include "cluster/records/whereabouts.h"
 
 #define PRESS_AGAIN_NS (5 * NSEC_PER_SEC)
@@ -288,16 +290,34 @@ static bool agent_slot_is_tied(const struct agent_driver *driver, struct whereab
     return !is_known && owner->unbounded;
 }
 
-// The holder's classes determine what a migration copies, within this host's path policy.
+// Whether a migration may create this read-only file here. The source chooses its contents, and
+// other machines may use the file later.
+static bool agent_slot_may_create(const struct agent_driver *driver, const struct record_view *all,
+                                  const struct machine_entry *entry, const char *name)
+{
+    // For example, GRUB would offer to boot a kernel that was copied into /boot.
+    static const char system[] = "@(/usr/!(local/*)|/@(boot|etc|lib|lib64)/*|/!(*/*))";
+    const struct host_entry *source = record_view_host(all, entry->owner.host);
+    if (fnmatch(system, name, FNM_EXTMATCH) == 0 ||
+        (entry->machine.tenant[0] && !tombstone_is_named_for(name, entry->machine.name)))
+        return false;
+    // A client host only has an operator's permissions, even for a file that root named.
+    return path_policy_may_create(
+        driver->options->facts, source && !source->host.client ? entry->machine.path_policy : "{}",
+        name);
+}
+
+// The holder's classes determine what a migration copies.
 static void agent_slot_plan_copies(const struct agent_driver *driver, struct agent_slot *slot,
-                                   const struct whereabouts *where, const char *policy)
+                                   const struct record_view *all, const struct machine_entry *entry,
+                                   const struct whereabouts *where)
 {
     const struct machine_config *config = &where->spec.config;
     struct copy_rules *rules = &slot->copy_rules;
     slot->local_disks &= whereabouts_disks(where, RESOURCE_DISK | RESOURCE_ISO, RESOURCE_LOCAL);
     for (unsigned i = 0; i < where->count; i++) {
         const struct resource *one = &where->resources[i];
-        const bool may_create = path_policy_may_create(driver->options->facts, policy, one->name);
+        const bool may_create = agent_slot_may_create(driver, all, entry, one->name);
         if (one->kind == RESOURCE_ISO && one->class == RESOURCE_PINNED && may_create)
             rules->pinned_disks |= UINT32_C(1) << one->disk;
         if (one->kind == RESOURCE_KERNEL) {
@@ -315,15 +335,6 @@ static void agent_slot_plan_copies(const struct agent_driver *driver, struct age
             rules->creatable_files |= UINT32_C(4) << one->disk;
         rules->needs_variables |= one->kind == RESOURCE_VARIABLES && one->class != RESOURCE_LOCAL;
     }
-}
-
-// The source chooses the contents of the files that it sends. A client host only has an operator's
-// permissions, so it can't create a file that only root was allowed to name.
-static const char *agent_slot_choose_copy_policy(const struct record_view *all,
-                                                 const struct machine_entry *entry)
-{
-    const struct host_entry *source = record_view_host(all, entry->owner.host);
-    return source && !source->host.client ? entry->machine.path_policy : "{}";
 }
 
 // Returns a machine on this host whose base image is an old copy of one of these disks, or "".
@@ -368,7 +379,7 @@ void agent_slot_follow_storage(const struct agent_driver *driver, struct agent_s
     whereabouts_of(&where, all, entry);
     slot->copy_rules = (struct copy_rules){0};
     if (migration_is_under_way(&entry->owner) && !owner_is_arriving(&entry->owner))
-        agent_slot_plan_copies(driver, slot, &where, agent_slot_choose_copy_policy(all, entry));
+        agent_slot_plan_copies(driver, slot, all, entry, &where);
     if (migration_is_under_way(&entry->owner) &&
         strcmp(entry->owner.migration.target, driver->host) == 0)
         strcpy(slot->dependent, agent_slot_find_dependent(driver, all, &where));

@@ -2,7 +2,6 @@
 
 #include <errno.h>
 #include <fcntl.h>
-#include <fnmatch.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -553,11 +552,9 @@ static int create_named(const char *path, uint64_t size, struct error *err)
 
 bool incoming_files_is_missing(const struct machine_lease_params *lease, const char *path)
 {
-    // The host's own directories. GRUB would offer to boot a kernel that was copied into /boot.
-    static const char system[] =
-        "@(/dev/!(shm/*)|/usr/!(local/*)|/@(boot|etc|lib|lib64)/*|/!(*/*))";
     return lease && lease->new_disks != UINT32_MAX && path && path[0] == '/' &&
-           fnmatch(system, path, FNM_EXTMATCH) != 0 && access(path, F_OK) != 0;
+           (strncmp(path, "/dev/", 5) != 0 || strncmp(path, "/dev/shm/", 9) == 0) &&
+           access(path, F_OK) != 0;
 }
 
 int incoming_files_make_parents(const char *path, const struct uuid *machine, struct error *err)

@@ -68,8 +68,7 @@ int incoming_files_open(const struct incoming_files *incoming, const struct mach
                         const struct machine_opening *how, struct machine_files *files,
                         struct error *err);
 // Whether a migration within a cluster has to copy this read-only file. Another cluster must not
-// add files outside its machine's directory, and nothing is added to system directories such as
-// /boot. Both arguments may be NULL.
+// add files outside its machine's directory. Both arguments may be NULL.
 bool incoming_files_is_missing(const struct machine_lease_params *lease, const char *path);
 // Durably creates the missing directories above a file. Returns 0 or -errno with a message.
 int incoming_files_make_parents(const char *path, const struct uuid *machine, struct error *err);

@@ -232,19 +232,24 @@ static int receiver_provide_files(struct receiver *receiver, const struct machin
         const struct disk_config *disk = &request->grants->devices.disks[i];
         const struct disk_config *sent = &config->disks[i];
         const char *path = disk->base ?: disk->path;
+        if (!(disk->base || disk->read_only) || strcmp(basename(path), "seed.iso") == 0 ||
+            !incoming_files_is_missing(request->lease, path))
+            continue;
+        const bool may_create = receiver->creatable_files >> (2 + i) & 1;
+        if (!may_create && !disk->base) // a missing base may not be needed
+            return error_set(err, ENOENT,
+                             "'%s' is missing on the destination, and a migration can't create it "
+                             "there. Copy the file to that host",
+                             path);
         // An operator can edit the record without the process, and so give another file this path.
-        if (receiver->pinned_files >> (2 + i) & 1 &&
-            incoming_files_is_missing(request->lease, path) &&
+        if (may_create && receiver->pinned_files >> (2 + i) & 1 &&
             !machine_offer_has_file(&migration_target_description(request->incoming)->offer, disk))
             return error_set(err, EXDEV,
                              "the running machine uses a different file than '%s' for disk%u. "
                              "Restart the machine before you migrate it",
                              path, disk->number);
-        if (receiver->creatable_files >> (2 + i) & 1 && sent->number == disk->number &&
-            !sent->base == !disk->base && sent->read_only == disk->read_only &&
-            strcmp(basename(path), "seed.iso") != 0 &&
-            incoming_files_is_missing(request->lease, path) &&
-            migration_target_can_fetch(request->incoming, i))
+        if (may_create && sent->number == disk->number && !sent->base == !disk->base &&
+            sent->read_only == disk->read_only && migration_target_can_fetch(request->incoming, i))
             r = receiver_copy_file(request, 2 + i, path, false, err);
     }
     if (!r && incoming_files_is_missing(request->lease, config->firmware_vars))

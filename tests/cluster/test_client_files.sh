@@ -21,6 +21,13 @@ check "but not on to a member that doesn't have the kernel" not on 3 migrate web
 invariant "so the client host hasn't created it there" test ! -e "$work/private2/vmlinuz"
 check "the machine can return to a member that has it" on 3 migrate web h1
 
+head -c 64K /dev/zero >"$work/ssd1/common.iso"
+quiet on 1 cluster tenant set acme
+require "a tenant's machine has an ISO in a local pool" on 1 vm create t --tenant acme --kernel "$guest" --append test=idle \
+    --memory 32M --disk ssd:common.iso,ro --wait
+says "which its migration doesn't copy" 1 "*common.iso' is missing*Copy the file*" on 1 migrate acme/t h2
+check "but finds once an operator has" eval 'test ! -e "$work/ssd2/common.iso" && cp "$work/ssd1/common.iso" "$work/ssd2" && on 1 migrate acme/t h2'
+
 head -c 64K /dev/zero | tee "$work/private1/tools.iso" >"$shared/forged.iso"
 require "root gives a machine an ISO outside all pools" on 1 vm create tools --kernel "$guest" --append test=idle --memory 32M \
     --disk "$work/private/tools.iso,ro" --disk shared:forged.iso,ro --wait

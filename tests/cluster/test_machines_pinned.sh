@@ -97,7 +97,9 @@ mkdir "$work/boot1" && nsenter --target "$(cat "$work/init1")" --mount --pid mou
 require "a machine boots its host's kernel" create system /boot/kernel
 says "which a migration doesn't copy" 1 "*/boot/kernel*" on 1 migrate system h1
 check "because the target's boot loader would find it" test ! -e "$work/boot1/kernel"
-quiet on 1 rm --force --yes system
+require "another one has an ISO there" create tools "$guest" --disk /boot/kernel,ro
+says "which isn't copied either" 1 "*/boot/kernel' is missing*" on 1 migrate tools h1
+quiet on 1 rm --force --yes system tools
 
 head -c 8M /dev/urandom >"$own.2/large.iso"
 require "two machines have the same ISO" eval 'create slow "$guest" --disk "$own/large.iso,ro" &&
