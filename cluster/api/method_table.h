@@ -134,7 +134,7 @@ const struct api_method_entry api_methods[] = {
           .values = "all|here"}),
      RESULT({"replicas", API_OBJECTS, "", .fields = replica_fields})},
     {"vm.replica", METHOD(api_vm_replica), API_VIEWER, .slow = true,
-     .for_tenants = "host holder exact time_ms", .verb = "GET",
+     .for_tenants = "host holder exact modified time_ms", .verb = "GET",
      .path = "/v1/machines/{name}/replica",
      .summary = "Describes the data that a start from the machine's replica would use. Fails if "
                 "such a start isn't possible now.",
@@ -142,6 +142,7 @@ const struct api_method_entry api_methods[] = {
      RESULT({"host", API_STRING, "the host that keeps the replica"},
             {"holder", API_STRING, "the host that has the machine's own disks"},
             {"exact", API_BOOLEAN, "the replica has all of the machine's writes"},
+            {"modified", API_BOOLEAN, "its files may have changed since the last update"},
             {"time_ms", API_INTEGER, "the time of the replica's data, in ms since 1970"})},
     {"vm.show", METHOD(api_vm_show), API_VIEWER,
      .for_tenants = TENANT_MACHINE TENANT_NIC
@@ -265,7 +266,7 @@ const struct api_method_entry api_methods[] = {
     {"disk.probe", METHOD(api_disk_probe), API_OPERATOR, .slow = true, .reads = true,
      .summary = "Hosts only: looks for a file that is being added to a machine.",
      PARAMS(HOST, {"path", API_STRING, ""}, {"origins", API_STRING, "as JSON text", OPTIONAL}),
-     RESULT({"state", API_INTEGER, "1: missing, 2: present, 3: claimed, 4: qcow2"})},
+     RESULT({"state", API_INTEGER, "1: missing, 2: present, 3: claimed, 4: qcow2, 5: stale copy"})},
     {"disk.remove", METHOD(api_disk_remove), API_OPERATOR, API_OWN_HOST, .slow = true,
      .several_steps = true, .verb = "POST", .path = "/v1/hosts/{host}/remove-disk",
      .summary = "Deletes a disk or a copy that no machine needs.",

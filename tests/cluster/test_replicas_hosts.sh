@@ -30,12 +30,27 @@ is_exact() { quiet on 3 stop db && await replica_is db exact "$1"; }
 swaps() { is_exact "$2" && quiet on 3 start db --from-replica --yes && await replica_is db current "$1" && not has_lost_disks "${1#h}"; }
 check "a manual failover that loses nothing keeps no second copy either" eval 'swaps h1 h2 && swaps h2 h1'
 
+disk=$(machine_field db 'description.disks[1].path[4:]' 3)
+tamper() { printf tampered | dd of="$work/ssd$1/$disk" bs=1 seek=8388000 conv=notrunc status=none; }
+is_exact h2 && tamper 2
+check "a replica that another program modified is repaired" eval 'quiet on 3 start db && await replica_is db current h2 && is_exact h2 && replica_matches db'
+tamper 2
+says "a failover to such a replica warns" 0 "*another program has modified*" on 3 start db --from-replica --yes
+invariant "and keeps the intact disks" await has_lost_disks 1
+await replica_is db current h1 && rm "$work"/ssd1/*.lost-*
+swaps h2 h1
+
 require "the host shuts down again" shuts_down 1
 disk=$work/ssd1/$(machine_field db 'description.disks[0].path[4:]' 3)
 printf repaired | dd of="$disk" conv=notrunc status=none
 host_boot 1
 require "and returns" await replica_is db current h1
 invariant "a disk that was modified in the meantime is kept" grep -q repaired "$disk".lost-*[0-9]
+
+require "the replica's host prepares for a reboot" on 1 cluster shutdown
+check "which the holder records while the store has a quorum" await replica_is db behind h1
+power_off 1 && host_boot 1
+require "the replica catches up afterward" await replica_is db current h1
 
 # ---- a lost pool ----
 is_exact h1
@@ -45,9 +60,14 @@ host_boot 2
 await eval 'on 3 cluster storage --host h2 | grep -q "ssd: *missing"'
 on 3 start db --timeout 1s >/dev/null 2>&1
 check "the status offers the replica to a machine that has lost its disks" await status_warns "'db'.*--from-replica" 3
+says "and so does ferry why" 0 "'db' needs attention*--from-replica*" on 1 why db
 quiet on 3 stop db
-says "which a deletion that keeps the disks doesn't destroy" 1 "*its replica would be deleted*--from-replica*" on 3 vm rm db --keep-disks --yes
-check "the machine starts from it" eval 'quiet on 3 start db --from-replica --yes && runs_on db h1'
+says "a deletion that keeps the disks doesn't destroy the replica" 1 "*its replica would be deleted*--from-replica*" on 3 vm rm db --keep-disks --yes
+quiet on 3 cluster drain h1
+says "a drained host doesn't take over" 1 "*undrain h1*" on 3 start db --from-replica --yes
+quiet on 3 cluster undrain h1 && quiet on 3 cluster drain h2
+check "the machine starts from it, even if its own host is drained" eval 'await quiet on 3 start db --from-replica --yes --timeout 10s && runs_on db h1'
+quiet on 3 cluster undrain h2
 check "the empty mount point is rejected for the new replica" await status_warns "'db'.*behind: .*isn't recognized" 3
 invariant "so nothing is written there" test -z "$(ls -A "$work/ssd2")"
 check "until an operator adopts it" eval 'quiet on 3 cluster adopt-storage h2 ssd && await replica_is db current h2'
@@ -82,6 +102,14 @@ if [ -e /usr/share/OVMF/OVMF_CODE_4M.fd ]; then # the machine stays stopped, so 
     check "without it, the variables are replicated" await cmp "$work/ssd1/vars" "$work/ssd2/.replicas/$(machine_field uefi uuid 3)/variables"
     quiet on 3 vm rm uefi --yes --wait
 fi
+
+# ---- a new witness ----
+power_off 3
+mv "$work/data3" "$work/old3" && host_boot 3
+joins_as_witness() { on 3 cluster join "$(on 1 cluster token --quiet)@$(member_address 1)" --role witness; }
+says "a reinstalled witness doesn't get a second vote" 1 "*same name*ferry cluster remove*" joins_as_witness
+require "it joins once the old one is removed" eval 'await quiet on 1 cluster remove h3 && joins_as_witness'
+require "and restores the cluster's tolerance" await eval 'on 1 cluster status | grep -q "tolerates 1 failure"'
 
 # ---- a third host ----
 mkdir "$work/ssd4"

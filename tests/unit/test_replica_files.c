@@ -124,7 +124,7 @@ static int apply_update(void)
 static int promote(void)
 {
     uint64_t time_ms;
-    return replica_files_promote(job, &time_ms, &err);
+    return replica_files_promote(job, &time_ms, &(bool){0}, &err);
 }
 
 // A worker only releases the replica by exiting, so each one needs a process. Returns its errno.
@@ -451,6 +451,17 @@ START_TEST(a_commit_needs_an_update)
 {
     ck_assert_int_eq(recover(), 0);
     ck_assert_int_eq(commit(), -EPROTO);
+}
+END_TEST
+
+START_TEST(a_new_copy_only_starts_if_it_fits)
+{
+    make_replica();
+    change(json_array_get(json_object_get(request, "images"), 1),
+           "{'stored': 1000000000000000000}");
+    ck_assert_int_eq(run_worker(begin_update, FIRST_EPOCH), 0); // only an update
+    scene_put("@", SCENE_GONE);
+    ck_assert_int_eq(run_worker(begin_update, FIRST_EPOCH), ENOSPC);
 }
 END_TEST
 
@@ -817,6 +828,7 @@ int main(void)
     tcase_add_loop_test(tests, a_frame_must_be_within_a_file_of_the_update, 0,
                         COUNT(invalid_frames));
     tcase_add_test(tests, a_commit_needs_an_update);
+    tcase_add_test(tests, a_new_copy_only_starts_if_it_fits);
     tcase_add_loop_test(tests, only_a_spare_file_becomes_the_replica, 0, COUNT(takeovers));
     tcase_add_test(tests, a_users_symbolic_link_is_not_replaced);
     tcase_add_test(tests, an_interrupted_rename_is_finished);

@@ -33,10 +33,10 @@ struct replica_files {
 int replica_files_open(struct replica_files *replica, const json_t *job, struct error *err);
 
 // Starts an update. The request is {images, files, variables_size}, where `images` has
-// {index, size, uuid, branch} for each disk, and `files` has {size, digest} for each read-only
-// file. Takes over old copies of the disks, and moves diverged ones aside. Writes nothing if the
-// replica is already set up. *reply returns {state, missing}: the state, if any, and a bit for
-// each `file` that has no contents yet.
+// {index, size, stored, uuid, branch} for each disk (`stored` is its allocated bytes), and `files`
+// has {size, digest} for each read-only file. Takes over old copies of the disks, and moves
+// diverged ones aside. Writes nothing if the replica is already set up. *reply returns {state,
+// missing}: the state, if any, and a bit for each `file` that has no contents yet.
 int replica_files_begin(struct replica_files *replica, json_t *request, json_t **reply,
                         struct error *err);
 // Stores a REPLICA_DATA or REPLICA_ZERO frame.
@@ -57,9 +57,11 @@ enum { REPLICA_DIGEST_LENGTH = 1 << 20 };
 
 // Turns the replica into disks that a forced start can claim. The job needs "description",
 // "copied", "directory", "epoch" (for the disks' marks), and "least_epoch" (of the replica's
-// state). May be repeated. *time_ms returns the time of that state.
-int replica_files_promote(const json_t *job, uint64_t *time_ms, struct error *err);
-// Returns {time_ms} for the job's "directory", or fails if there's no complete replica.
+// state). May be repeated. *time_ms returns the time of that state, and *is_modified whether
+// another program may have written to an image since.
+int replica_files_promote(const json_t *job, uint64_t *time_ms, bool *is_modified,
+                          struct error *err);
+// Returns {time_ms, modified} for the job's "directory", or fails if there's no complete replica.
 int replica_files_describe(json_t *job, json_t **result, struct error *err);
 // Records that the state was still exact at this time, without writing to the pool.
 void replica_files_note_time(const struct replica_files *replica, uint64_t time_ms);
