@@ -16,6 +16,7 @@
 #include "cluster/records/path_policy.h"
 #include "cluster/records/tombstones.h"
 #include "cluster/records/whereabouts.h"
+#include "host/pools/pools.h"
 
 #define PRESS_AGAIN_NS (5 * NSEC_PER_SEC)
 
@@ -139,10 +140,9 @@ void agent_slot_explain_silence(struct agent_slot *slot)
         slot->silent_since = now;
     slot->hangs = slot->silent_since && now - slot->silent_since > patience_ns;
     if (slot->hangs && !slot->report.reason[0])
-        snprintf(
-            slot->report.reason, sizeof(slot->report.reason),
-            "its process isn't responding. Check the host's storage and load, or use `ferry kill`. "
-            "If the storage hangs, only repairing it or powering off the host frees the machine");
+        snprintf(slot->report.reason, sizeof(slot->report.reason),
+                 "its process isn't responding. Check the host's storage and load, or use `ferry "
+                 "kill`. If the storage hangs, repair it or power off the host");
 }
 
 void agent_slot_explain_storage(struct agent_slot *slot, const json_t *missing_file)
@@ -296,10 +296,11 @@ static bool agent_slot_may_create(const struct agent_driver *driver, const struc
                                   const struct machine_entry *entry, const char *name)
 {
     // For example, GRUB would offer to boot a kernel that was copied into /boot.
-    static const char system[] = "@(/usr/!(local/*)|/@(boot|etc|lib|lib64)/*|/!(*/*))";
+    static const char system[] = "@(/usr/!(local/*)|/@(bin|boot|etc|lib|lib64|sbin)/*|/!(*/*))";
     const struct host_entry *source = record_view_host(all, entry->owner.host);
-    if (fnmatch(system, name, FNM_EXTMATCH) == 0 ||
-        (entry->machine.tenant[0] && !tombstone_is_named_for(name, entry->machine.name)))
+    const bool is_own = tombstone_is_named_for(name, entry->machine.name) &&
+                        (!strchr(name, '/') || strstr(name, "/" POOL_COPIED_PREFIX));
+    if (fnmatch(system, name, FNM_EXTMATCH) == 0 || (entry->machine.tenant[0] && !is_own))
         return false;
     // A client host only has an operator's permissions, even for a file that root named.
     return path_policy_may_create(
@@ -325,7 +326,8 @@ static void agent_slot_plan_copies(const struct agent_driver *driver, struct age
             rules->creatable_files |= may_create ? bit : 0;
             rules->unshared_files |= one->class != RESOURCE_SHARED ? bit : 0;
         }
-        if (one->kind & (RESOURCE_ISO | RESOURCE_BASE) && one->class == RESOURCE_PINNED)
+        if (one->kind & (RESOURCE_ISO | RESOURCE_BASE) && one->class == RESOURCE_PINNED &&
+            !one->pool[0])
             rules->pinned_files |= UINT32_C(4) << one->disk;
         // A local disk doesn't need its base image, because it can be copied in full.
         const bool is_needed = one->kind == RESOURCE_BASE

@@ -13,8 +13,10 @@
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "cluster/records/facts.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/whereabouts.h"
 #include "cluster/worker/cluster_storage.h"
+#include "cluster/worker/replica/replica_files.h"
 #include "host/disks/storage_marker.h"
 #include "host/pools/pools.h"
 
@@ -66,14 +68,6 @@ static void host_storage_learn_hosts(struct host_storage *storage, const struct 
     storage->publishes_survey = publishes;
 }
 
-// Nothing else reads an exact replica until the machine starts, so its disks are checked here.
-static bool host_storage_keeps_replica(const struct machine_entry *entry, const char *host)
-{
-    const struct owner_record *owner = &entry->owner;
-    return owner->stage == OWNER_NONE && owner->replica.state == REPLICA_EXACT &&
-           strcmp(owner->replica.host, host) == 0;
-}
-
 // Adds the files that one of the machine's configurations has in this host's pools, and sets
 // `needed` to the names of those that should already exist.
 static void host_storage_list_files(json_t *files, json_t *needed, const struct record_view *all,
@@ -87,7 +81,7 @@ static void host_storage_list_files(json_t *files, json_t *needed, const struct 
     for (const struct resource *one = where.resources; one < where.resources + where.count; one++) {
         const json_t *pool = whereabouts_pool_of(facts, one->name);
         char path[PATH_MAX];
-        if (one->kind != RESOURCE_DISK && host_storage_keeps_replica(entry, host))
+        if (one->kind != RESOURCE_DISK && replica_is_resting_on(&entry->owner, host))
             continue;
         if (!pool || json_object_get(pool, "type") || facts_resolve(facts, one->name, path, NULL))
             continue;
@@ -109,6 +103,21 @@ static void host_storage_list_files(json_t *files, json_t *needed, const struct 
     }
 }
 
+// Nothing else reads an exact replica until the machine starts, so its state is checked here, too.
+static void host_storage_list_replica(json_t *files, json_t *needed, const char *uuid,
+                                      const json_t *facts)
+{
+    const json_t *pool =
+        whereabouts_pool_of(facts, json_string_value(json_array_get(needed, 0)) ?: "");
+    if (!pool)
+        return;
+    json_t *path =
+        json_sprintf("%s/" REPLICA_DIRECTORY "/%s/state", json_field_text(pool, "path"), uuid);
+    json_object_set_new(files, json_string_value(path),
+                        json_pack("{s:s, s:O}", "key", storage_key_of(pool).text, "path", path));
+    json_array_append_new(needed, path);
+}
+
 // Returns the machine's element of `uses`, or NULL if its files don't concern this host.
 static json_t *host_storage_learn_machine(const struct host_storage *storage,
                                           const struct record_view *all,
@@ -116,7 +125,7 @@ static json_t *host_storage_learn_machine(const struct host_storage *storage,
                                           const json_t *facts)
 {
     if (!entry->machine.mod || entry->tombstone.mod ||
-        (strcmp(entry->owner.host, host) != 0 && !host_storage_keeps_replica(entry, host) &&
+        (strcmp(entry->owner.host, host) != 0 && !replica_is_resting_on(&entry->owner, host) &&
          strcmp(whereabouts_holder(&entry->owner), host) != 0))
         return NULL;
     const uint64_t version = entry->machine.mod + entry->owner.mod;
@@ -127,6 +136,8 @@ static json_t *host_storage_learn_machine(const struct host_storage *storage,
     host_storage_list_files(files, needed, all, entry, entry->machine.config_text, host, facts);
     if (entry->machine.next)
         host_storage_list_files(files, needed, all, entry, entry->machine.next, host, facts);
+    if (replica_is_resting_on(&entry->owner, host))
+        host_storage_list_replica(files, needed, entry->uuid, facts);
     return json_pack("{s:I, s:I, s:o, s:o}", "version", (json_int_t)version, "since",
                      (json_int_t)clock_boottime_ns(), "files", files, "needed", needed);
 }

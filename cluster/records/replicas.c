@@ -31,6 +31,12 @@ bool replica_is_exact(const struct replica_record *replica)
            (replica->state == REPLICA_CHOSEN && replica->was_exact);
 }
 
+bool replica_is_resting_on(const struct owner_record *owner, const char *host)
+{
+    return owner->stage == OWNER_NONE && owner->replica.state == REPLICA_EXACT &&
+           strcmp(owner->replica.host, host) == 0;
+}
+
 uint64_t replica_least_epoch(const struct owner_record *owner)
 {
     const bool accepts_loss = owner->replica.state == REPLICA_CHOSEN && !owner->replica.was_exact;

@@ -72,3 +72,5 @@ bool replica_may_exist(const struct record_view *view, const struct machine_entr
 // recorded holder is left, any replica must be there, so this swaps them in `owner` and returns
 // true.
 bool replica_assume_swap(const struct record_view *view, struct owner_record *owner);
+// Whether `host` has the exact replica of a stopped machine, which receives no further updates.
+bool replica_is_resting_on(const struct owner_record *owner, const char *host);

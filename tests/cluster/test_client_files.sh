@@ -26,7 +26,7 @@ quiet on 1 cluster tenant set acme
 require "a tenant's machine has an ISO in a local pool" on 1 vm create t --tenant acme --kernel "$guest" --append test=idle \
     --memory 32M --disk ssd:common.iso,ro --wait
 says "which its migration doesn't copy" 1 "*common.iso' is missing*Copy the file*" on 1 migrate acme/t h2
-check "but finds once an operator has" eval 'test ! -e "$work/ssd2/common.iso" && cp "$work/ssd1/common.iso" "$work/ssd2" && on 1 migrate acme/t h2'
+check "it migrates once an operator copies the ISO" eval 'test ! -e "$work/ssd2/common.iso" && cp "$work/ssd1/common.iso" "$work/ssd2" && on 1 migrate acme/t h2'
 
 head -c 64K /dev/zero | tee "$work/private1/tools.iso" >"$shared/forged.iso"
 require "root gives a machine an ISO outside all pools" on 1 vm create tools --kernel "$guest" --append test=idle --memory 32M \

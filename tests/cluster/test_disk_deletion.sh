@@ -35,6 +35,8 @@ says "the command names the other volumes" 0 4 grep -c "^warning: old: disk all:
 check "and who needs them" grep -q "$linked was kept because 'reader' depends on it" "$work/said"
 check "the others stay" ls "$work/all/$written" "$work/all/$linked" "$work/all/$base" "$work/all/$lent"
 check "and the successor starts" quiet on 1 start new
+create mold --host h1 --wait --disk all:mold.img,size=1M && quiet on 1 rm mold --force --yes --keep-disks
+check "a deleted machine's disk can be a base image" await create cast --stopped --disk all:cast.ov,base=all:mold.img
 check "disk rm knows the host's own machines, too" refuses "machine 'local' \(is using\|depends on\)" on 1 disk rm "all:$lent" --host h1
 
 create gold --host h1 --wait --disk all:1M --disk all:1M && quiet on 1 kill gold

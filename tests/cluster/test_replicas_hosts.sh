@@ -32,13 +32,18 @@ check "a manual failover that loses nothing keeps no second copy either" eval 's
 
 disk=$(machine_field db 'description.disks[1].path[4:]' 3)
 tamper() { printf tampered | dd of="$work/ssd$1/$disk" bs=1 seek=8388000 conv=notrunc status=none; }
-is_exact h2 && tamper 2
-check "a replica that another program modified is repaired" eval 'quiet on 3 start db && await replica_is db current h2 && is_exact h2 && replica_matches db'
-tamper 2
+require "another program modifies a replica" eval 'is_exact h2 && tamper 2'
+check "which the next update repairs" eval 'quiet on 3 start db && await replica_is db current h2 && is_exact h2 && replica_matches db'
+require "it's modified again" tamper 2
 says "a failover to such a replica warns" 0 "*another program has modified*" on 3 start db --from-replica --yes
 invariant "and keeps the intact disks" await has_lost_disks 1
-await replica_is db current h1 && rm "$work"/ssd1/*.lost-*
-swaps h2 h1
+require "which can be deleted" eval 'await replica_is db current h1 && rm "$work"/ssd1/*.lost-* && swaps h2 h1'
+
+truncate -s 8M "$work/ssd1/impostor" && mv "$work/ssd1/impostor" "$work/ssd1/$disk"
+quiet on 3 kill db
+check "a disk that was replaced while it ran isn't replicated" await status_warns "'db'.*disk1 was replaced" 3
+invariant "so the replica still has its records" eval 'quiet on 3 start db --from-replica --yes && await found_records db 1'
+require "and becomes the disk again" eval 'await replica_is db current h1 && rm "$work"/ssd1/*.lost-* && swaps h2 h1'
 
 require "the host shuts down again" shuts_down 1
 disk=$work/ssd1/$(machine_field db 'description.disks[0].path[4:]' 3)
@@ -82,6 +87,9 @@ check "which creates the replica again" await eval 'replica_matches mail && repl
 rm "$work/ssd2/$(machine_field mail 'description.disks[0].path' | sed 's/^ssd://')"
 kill -HUP "$(ferryd_pid 2)" # instead of waiting for the next check of the pool
 check "so does deleting one of the replica's disks" await eval 'replica_matches mail && replica_is mail exact h2'
+state=$work/ssd2/.replicas/$(machine_field mail uuid)/state
+rm "$state" && kill -HUP "$(ferryd_pid 2)"
+check "or its state" await eval 'test -e "$state" && replica_is mail exact h2'
 truncate -s 0 "$work/ssd1/$(machine_field mail 'description.disks[1].path' | sed 's/^ssd://')"
 on 3 start mail --timeout 5s >/dev/null 2>&1
 check "a truncated disk doesn't start" await eval 'machine_field mail reason | grep "disk1 is empty"'

@@ -41,6 +41,8 @@ invariant "with its newest data" grep -q newest "$work/ssd1/$disk"
 invariant "the outdated disk is kept" test "$(cat "$work/ssd1/$disk".lost-*[0-9] | cksum)" = "$outdated"
 
 # ---- the hosts swap roles after a backup, and the new holder is lost ----
+require "a machine keeps its role" create_writer twin "" --replica h2
+await replica_is twin current h2
 require "another backup is made" on 1 cluster backup "$work/later"
 require "before another machine is created" create_writer late "" --host h1
 late=$(machine_field late uuid)
@@ -50,7 +52,10 @@ for i in 1 3; do daemons_kill "$i" && mv "$work/data$i" "$work/older$i"; done
 ferryd_start 1
 require "it's restored on the surviving host" await on 1 cluster restore "$work/later"
 await quiet on 1 cluster declare-dead h2 --yes && quiet on 1 stop files
-check "which starts the machine from its replica" eval 'quiet on 1 start files --from-replica --yes && machine_runs_with files ".host == \"h1\"" 1'
+quiet on 1 stop twin
+says "a machine that didn't swap can't claim its own disks as a replica" 1 "*on host 'h2', which is down*" \
+    on 1 cluster api vm.start name=twin from_replica=true
+check "the other one starts from its replica" eval 'quiet on 1 start files --from-replica --yes && machine_runs_with files ".host == \"h1\"" 1'
 says "as the events confirm" 0 "*files is starting on h1 from its replica*" on 1 events --since 5m --once
 check "the status reports the machine that the backup is missing" await status_warns "'h1' has a machine.*no record"
 check "until it's stopped" eval 'quiet on 1 kill "$late" && await not status_warns "no record"'

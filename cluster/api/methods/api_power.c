@@ -7,6 +7,7 @@
 
 #include "base/json_fields.h"
 #include "base/retry.h"
+#include "cluster/api/methods/api_replicas.h"
 #include "cluster/api/methods/api_restart.h"
 #include "cluster/records/replicas.h"
 #include "cluster/records/verdict.h"
@@ -74,6 +75,10 @@ int api_vm_start(struct api_call *call, struct change *change)
         return api_refuse(
             call, EPERM,
             "only a cluster operator can start a machine from its replica while its host is up");
+    struct owner_record assumed = entry->owner;
+    if (from_replica && replica_assume_swap(&call->view, &assumed) &&
+        api_replicas_probe(call, entry))
+        return -call->err.code;
     if (entry->machine.desired == DESIRED_RUNNING && !from_replica) {
         if (strcmp(entry->state.state, "failed") != 0)
             return 1;

@@ -7,6 +7,7 @@
 #include "base/json_fields.h"
 #include "cluster/api/methods.h"
 #include "cluster/records/host_health.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/storage_proofs.h"
 #include "cluster/records/whereabouts.h"
 
@@ -146,6 +147,12 @@ static int api_storage_require_unused(struct api_call *call, const char *host, c
     return 0;
 }
 
+static void api_storage_format_key(const struct api_call *call, char key[PATH_MAX])
+{
+    const char *pool = api_text(call, "storage");
+    snprintf(key, PATH_MAX, "%s%s", pool, name_is_valid(pool) ? ":" : "");
+}
+
 static int api_storage_fill_adoption(struct api_call *call, struct change *change)
 {
     const char *name = api_text(call, "host");
@@ -155,8 +162,7 @@ static int api_storage_fill_adoption(struct api_call *call, struct change *chang
         return api_refuse_host(call, name);
     if (!host_health_of(host).takes_machines)
         return error_set(&call->err, EBUSY, "host '%s' isn't responding", name);
-    const char *pool = api_text(call, "storage");
-    snprintf(key, sizeof(key), "%s%s", pool, name_is_valid(pool) ? ":" : "");
+    api_storage_format_key(call, key);
     json_auto_t *storage = host->host.storage ? json_loads(host->host.storage, 0, NULL) : NULL;
     json_t *directories = json_object_get(storage, "directories");
     json_t *old = json_object_get(directories, key), *directory = json_object_get(old, "directory");
@@ -186,10 +192,51 @@ static int api_storage_fill_adoption(struct api_call *call, struct change *chang
     return 0;
 }
 
+// Exact replicas aren't resent, but the adopted storage may only have an outdated copy. Returns the
+// next such machine whose holder can send it again, or NULL.
+static const struct machine_entry *api_storage_find_exact_replica(struct api_call *call)
+{
+    const char *host = api_text(call, "host");
+    char key[PATH_MAX];
+    api_storage_format_key(call, key);
+    for (size_t i = 0; i < call->view.machine_count; i++) {
+        const struct machine_entry *entry = &call->view.machines[i];
+        const struct owner_record *owner = &entry->owner;
+        if (replica_is_resting_on(owner, host) && !replica_holder_is_lost(&call->view, owner) &&
+            api_storage_is_used_by(call, entry, host, key))
+            return entry;
+    }
+    return NULL;
+}
+
+static int api_storage_lapse_replicas(struct api_call *call)
+{
+    enum { CONFLICTS_LIMIT = 10 };
+    for (unsigned conflicts = 0; conflicts < CONFLICTS_LIMIT;) {
+        struct change change;
+        uint64_t revision;
+        if (api_read(call) != 0)
+            return -call->err.code;
+        const struct machine_entry *entry = api_storage_find_exact_replica(call);
+        if (!entry)
+            return 0;
+        change_clear(&change);
+        change_compare(&change, RECORD_OWNER, entry->uuid, entry->owner.mod);
+        struct owner_record *owner = &change_put(&change, RECORD_OWNER, entry->uuid)->owner;
+        *owner = entry->owner;
+        replica_lapse(&owner->replica);
+        conflicts += record_client_commit(&call->records, &change, &revision, &call->err) !=
+                     CHANGE_COMMITTED;
+    }
+    return error_set(&call->err, EAGAIN,
+                     "the storage was adopted, but its replicas weren't marked for an update. Run "
+                     "this command again");
+}
+
 int api_cluster_adopt_storage(struct api_call *call)
 {
     const int r = api_change(call, api_storage_fill_adoption);
     json_decref(call->result);
     call->result = NULL;
-    return r;
+    return r ?: api_storage_lapse_replicas(call);
 }

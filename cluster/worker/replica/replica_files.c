@@ -16,6 +16,7 @@
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
 #include "base/retry.h"
+#include "base/units.h"
 #include "cluster/worker/replica/replica_images.h"
 #include "cluster/worker/replica/replica_job.h"
 #include "host/backups/backup_source.h"
@@ -425,7 +426,7 @@ static int replica_files_open_update(struct replica_files *replica, uint64_t *mi
 }
 
 // A first copy that can't be completed would only take the space that the pool's machines need.
-static int replica_files_check_space(const struct replica_files *replica)
+static int replica_files_check_space(const struct replica_files *replica, struct error *err)
 {
     uint64_t needed = 0; // by the latest disks on `device`
     dev_t device = 0;
@@ -439,9 +440,39 @@ static int replica_files_check_space(const struct replica_files *replica)
             continue;
         needed = (st.st_dev == device ? needed : 0) + stored - (uint64_t)st.st_blocks * 512;
         device = st.st_dev;
+        char size[32];
         if (free_space_check(file->fd, needed))
-            return -ENOSPC;
+            return error_set(err, ENOSPC, "the replica's pool is too full for another %s",
+                             units_format_size(needed, size, sizeof(size)));
     }
+    return 0;
+}
+
+// Returns the inode that an image's disk had at the first update since the machine started.
+static uint64_t replica_files_find_inode(const struct replica_files *replica, const json_t *image)
+{
+    const char *path = replica->config.disks[json_field_number(image, "index")].path;
+    const json_t *known = json_list_find(json_object_get(replica->state, "images"), "path", path);
+    const bool is_same_run = json_field_number(replica->state, "owner_epoch") ==
+                             json_field_number(replica->begun, "owner_epoch");
+    return (is_same_run ? json_field_number(known, "inode") : 0)
+               ?: json_field_number(image, "inode");
+}
+
+// A running machine's updates follow its open files, but the last one reads the paths. If a file
+// was replaced in the meantime, the replica is the only copy of what the guest wrote.
+static int replica_files_check_inodes(const struct replica_files *replica, struct error *err)
+{
+    const json_t *image;
+    size_t i;
+    json_array_foreach (json_object_get(replica->begun, "images"), i, image)
+        if (json_field_flag(replica->begun, "is_stopped") &&
+            replica_files_find_inode(replica, image) != json_field_number(image, "inode"))
+            return error_set(
+                err, ESTALE,
+                "disk%u was replaced by another file. Start the machine to keep that file, or "
+                "pass --from-replica to use the replica",
+                replica->config.disks[json_field_number(image, "index")].number);
     return 0;
 }
 
@@ -464,6 +495,8 @@ int replica_files_begin(struct replica_files *replica, json_t *request, json_t *
         return error_set(err, EIO, "cannot read '%s/state'. If the file is damaged, delete it",
                          json_field_text(replica->job, "directory"));
     replica->begun = json_incref(request);
+    if (replica_files_check_inodes(replica, err))
+        return -err->code;
     // Opening an image may take over another file, after which the state is stale, too.
     int r = replica_files_drop_stale_state(replica);
     if (!r && !replica->state)
@@ -476,7 +509,7 @@ int replica_files_begin(struct replica_files *replica, json_t *request, json_t *
         replica->files[i].is_direct =
             !json_list_find(images, "path", replica->config.disks[i].path);
     *reply = json_pack("{s:O*, s:I}", "state", replica->state, "missing", (json_int_t)missing);
-    return replica_files_fail(r ?: replica_files_check_space(replica), err);
+    return replica_files_fail(r, err) ?: replica_files_check_space(replica, err);
 }
 
 static int replica_files_append(struct replica_files *replica, const struct replica_frame *frame,
@@ -553,15 +586,17 @@ int replica_files_commit(struct replica_files *replica, const json_t *request, j
         const uint64_t index = json_field_number(image, "index");
         const char *point =
             json_string_value(json_array_get(json_object_get(request, "points"), i));
-        json_array_append_new(images,
-                              json_pack("{s:I, s:s, s:s, s:I, s:s*}", "index", (json_int_t)index,
-                                        "path", replica->config.disks[index].path, "uuid",
-                                        json_field_text(image, "uuid"), "size",
-                                        (json_int_t)replica->files[index].size, "point", point));
+        json_array_append_new(
+            images,
+            json_pack("{s:I, s:s, s:s, s:I, s:I, s:s*}", "index", (json_int_t)index, "path",
+                      replica->config.disks[index].path, "uuid", json_field_text(image, "uuid"),
+                      "size", (json_int_t)replica->files[index].size, "inode",
+                      (json_int_t)replica_files_find_inode(replica, image), "point", point));
     }
     json_auto_t *state = json_from_fields((struct json_field[]){
         {"images", json_array_size(images) == i ? json_incref(images) : NULL},
         {"epoch", json_integer(json_field_number(replica->job, "epoch"))},
+        {"owner_epoch", json_integer(json_field_number(replica->begun, "owner_epoch"))},
         {"time_ms", json_integer(json_field_number(request, "time_ms"))},
         {"variables", json_integer(json_field_number(request, "variables"))},
         {"variables_size", json_integer(replica->files[REPLICA_VARIABLES].size)},

@@ -32,11 +32,12 @@ struct replica_files {
 // must outlive `replica`, whose resources are only released when the process exits.
 int replica_files_open(struct replica_files *replica, const json_t *job, struct error *err);
 
-// Starts an update. The request is {images, files, variables_size}, where `images` has
-// {index, size, stored, uuid, branch} for each disk (`stored` is its allocated bytes), and `files`
-// has {size, digest} for each read-only file. Takes over old copies of the disks, and moves
-// diverged ones aside. Writes nothing if the replica is already set up. *reply returns {state,
-// missing}: the state, if any, and a bit for each `file` that has no contents yet.
+// Starts an update. The request is {images, files, variables_size, owner_epoch, is_stopped}.
+// `images` has {index, size, stored, inode, uuid, branch} for each disk, where `stored` is the
+// bytes of data for a first copy, and `files` has {size, digest} for each read-only file. Takes
+// over old copies of the disks, and moves diverged ones aside. Writes nothing if the replica is
+// already set up. *reply returns {state, missing}: the state, if any, and a bit for each `file`
+// that has no contents yet.
 int replica_files_begin(struct replica_files *replica, json_t *request, json_t **reply,
                         struct error *err);
 // Stores a REPLICA_DATA or REPLICA_ZERO frame.

@@ -12,6 +12,7 @@
 #include "base/clock.h"
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
+#include "base/files/file_stamp.h"
 #include "base/json_fields.h"
 #include "base/wait_ready.h"
 #include "cluster/worker/replica/replica_files.h"
@@ -264,15 +265,18 @@ static json_t *replica_sender_describe(const struct replica_sender *s, struct er
     size_t i;
     for (unsigned disk = 0; disk < s->op.config.disk_count; disk++) {
         const struct disk_identity *identity = &s->op.config.disks[disk].identity;
-        struct stat file = {0};
+        const char *file = s->op.config.disks[disk].path;
         if (s->op.config.disks[disk].no_backup)
             continue;
-        stat(s->op.config.disks[disk].path, &file);
-        json_array_append_new(images, json_pack("{s:i, s:I, s:I, s:s, s:I}", "index", (int)disk,
-                                                "size", (json_int_t)s->source.disks[disk].size,
-                                                "stored", (json_int_t)file.st_blocks * 512, "uuid",
-                                                uuid_format(&identity->uuid, uuid), "branch",
-                                                (json_int_t)disk_identity_state(identity)));
+        // Counting is slow, and only a first copy needs the result.
+        auto_close int fd = s->state ? -1 : path_open(file, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
+        json_array_append_new(
+            images, json_pack("{s:i, s:I, s:I, s:I, s:s, s:I}", "index", (int)disk, "size",
+                              (json_int_t)s->source.disks[disk].size, "stored",
+                              (json_int_t)(fd < 0 ? 0 : file_range_count_data(fd)), "inode",
+                              (json_int_t)(file_stamp_read(file).inode & INT64_MAX), "uuid",
+                              uuid_format(&identity->uuid, uuid), "branch",
+                              (json_int_t)disk_identity_state(identity)));
     }
     json_array_foreach (json_object_get(s->job.request, "files"), i, path) {
         auto_close int fd = replica_sender_open_file(json_string_value(path), err);
@@ -282,7 +286,9 @@ static json_t *replica_sender_describe(const struct replica_sender *s, struct er
             files, json_pack("{s:I, s:I}", "size", (json_int_t)lseek(fd, 0, SEEK_END), "digest",
                              (json_int_t)replica_files_digest(fd, REPLICA_DIGEST_LENGTH)));
     }
-    return json_pack("{s:O, s:O, s:I}", "images", images, "files", files, "variables_size",
+    return json_pack("{s:O, s:O, s:O, s:b, s:I}", "images", images, "files", files, "owner_epoch",
+                     json_object_get(s->job.request, "owner_epoch"), "is_stopped", !s->op.client,
+                     "variables_size",
                      (json_int_t)(variables < 0 ? 0 : lseek(variables, 0, SEEK_END)));
 }
 

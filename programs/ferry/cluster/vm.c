@@ -187,7 +187,8 @@ static volatile sig_atomic_t interrupted;
 static void vm_on_interrupt(int number)
 {
     interrupted = 1;
-    signal(SIGINT, SIG_DFL);
+    if (number != SIGHUP) // a closing terminal may send several
+        signal(number, SIG_DFL);
 }
 
 static void vm_cancel_if_interrupted(const struct migration_watch *watch)
