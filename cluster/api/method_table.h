@@ -74,7 +74,9 @@ const struct api_method_entry api_methods[] = {
      .verb = "POST", .path = "/v1/hosts/{host}/adopt-storage",
      .summary =
          "Makes a host accept its current directory, even if that replaces storage on dead hosts.",
-     PARAMS(HOST, {"storage", API_STRING, "the pool's name", .min = 1, .max = 256})},
+     PARAMS(HOST, {"storage", API_STRING, "the pool's name", .min = 1, .max = 256}),
+     RESULT(
+         {"replicated", API_STRINGS, "the machines on this storage whose replicas may be newer"})},
     {"cluster.remove", METHOD(api_cluster_remove), API_OPERATOR, API_MEMBERS_ONLY,
      .several_steps = true, .verb = "DELETE", .path = "/v1/hosts/{host}",
      .summary = "Removes a host's records and its store membership. Fails with `wrong-state` "

@@ -90,6 +90,9 @@ check "so does deleting one of the replica's disks" await eval 'replica_matches 
 state=$work/ssd2/.replicas/$(machine_field mail uuid)/state
 rm "$state" && kill -HUP "$(ferryd_pid 2)"
 check "or its state" await eval 'test -e "$state" && replica_is mail exact h2'
+quiet on 3 stop db
+says "adopting a machine's own storage mentions its replica" 0 "*replica of 'mail' may be newer*" on 3 cluster adopt-storage h1 ssd
+require "whose machines then run again" eval 'await quiet on 3 start db && await replica_is db current h2'
 truncate -s 0 "$work/ssd1/$(machine_field mail 'description.disks[1].path' | sed 's/^ssd://')"
 on 3 start mail --timeout 5s >/dev/null 2>&1
 check "a truncated disk doesn't start" await eval 'machine_field mail reason | grep "disk1 is empty"'

@@ -233,10 +233,30 @@ static int api_storage_lapse_replicas(struct api_call *call)
                      "this command again");
 }
 
+// Returns the names of the replicated machines whose own disks are on the adopted storage.
+static json_t *api_storage_list_replicated(struct api_call *call)
+{
+    const char *host = api_text(call, "host");
+    char key[PATH_MAX], name[RECORD_NAME_SIZE];
+    json_t *names = json_array();
+    api_storage_format_key(call, key);
+    for (size_t i = 0; i < call->view.machine_count; i++) {
+        const struct machine_entry *entry = &call->view.machines[i];
+        record_name_of(entry->machine.tenant, entry->machine.name, name);
+        if (strcmp(entry->owner.holder.host, host) == 0 && replica_may_exist(&call->view, entry) &&
+            api_storage_is_used_by(call, entry, host, key))
+            json_array_append_new(names, json_string(name));
+    }
+    return names;
+}
+
 int api_cluster_adopt_storage(struct api_call *call)
 {
     const int r = api_change(call, api_storage_fill_adoption);
     json_decref(call->result);
     call->result = NULL;
-    return r ?: api_storage_lapse_replicas(call);
+    if (r || api_storage_lapse_replicas(call))
+        return r ?: -call->err.code;
+    call->result = json_pack("{s:o}", "replicated", api_storage_list_replicated(call));
+    return 0;
 }

@@ -34,6 +34,18 @@ const struct subcommand cluster_storage = {
                                             .add_row = cluster_storage_add_row},
 };
 
+static void cluster_storage_warn_of_replicas(const json_t *result)
+{
+    const json_t *name;
+    size_t i;
+    json_array_foreach (json_object_get(result, "replicated"), i, name)
+        fprintf(stderr,
+                "warning: the replica of '%s' may be newer than its disks on this storage, and a "
+                "plain start "
+                "overwrites it. To use the replica, run: ferry start %s --from-replica\n",
+                output_text(name), output_text(name));
+}
+
 const struct subcommand cluster_adopt_storage = {
     .name = "cluster adopt-storage",
     .arguments = "HOST POOL",
@@ -44,5 +56,6 @@ const struct subcommand cluster_adopt_storage = {
                "`ferry cluster storage`.",
     .examples = "# Accept the replaced pool 'data' on host2\n"
                 "ferry cluster adopt-storage host2 data\n",
-    .calls = &(const struct method_command){.method = "cluster.adopt_storage"},
+    .calls = &(const struct method_command){.method = "cluster.adopt_storage",
+                                            .print = cluster_storage_warn_of_replicas},
 };
