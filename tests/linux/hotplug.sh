@@ -48,6 +48,7 @@ fi
 
 # As many as a machine may have, all of them at work.
 add_disks() {
+    ferry set plug --remove disk0 || return 1 # an ejected disk is still in the saved configuration
     for number in $(seq 16); do
         truncate -s 1M "$work/$number.img"
         ferry set plug --disk "$work/$number.img" || return 1
