@@ -681,8 +681,7 @@ json_t *runtime_dir_read_open_exit(int fd)
     return NULL;
 }
 
-static json_t *runtime_dir_read_json(const struct runtime_dir *dir, const char *name,
-                                     const char *file)
+json_t *runtime_dir_read_json(const struct runtime_dir *dir, const char *name, const char *file)
 {
     auto_close int machine = open_machine_dir(dir, name);
     auto_close int fd = machine < 0 ? machine : regular_file_open(machine, file);

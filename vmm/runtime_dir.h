@@ -120,6 +120,8 @@ int runtime_dir_path(const struct runtime_dir *dir, const char *name, const char
 // Returns the contents of exit.json as a new object, or NULL if it does not exist or cannot be
 // read.
 json_t *runtime_dir_read_exit(const struct runtime_dir *dir, const char *name);
+// Returns another JSON file from the machine's directory, or NULL. Its contents are untrusted.
+json_t *runtime_dir_read_json(const struct runtime_dir *dir, const char *name, const char *file);
 // Opens the file that will become the exit.json of a running machine, so that it can be read even
 // if the machine is then removed or started again. Returns a descriptor or -errno.
 int runtime_dir_open_exit(const struct runtime_dir *dir, const char *name);

@@ -20,14 +20,13 @@ const char *shell_plain_or(const char *text, const char *placeholder)
     return shell_is_plain(text) ? text : placeholder;
 }
 
-void shell_print_word(FILE *out, const char *text)
+void shell_print_quoted(FILE *out, const char *text)
 {
-    const char *quote = *text && shell_is_plain(text) ? "" : "'";
-    fputs(quote, out);
+    fputc('\'', out);
     for (; *text; text++)
         if (*text == '\'')
             fputs("'\\''", out);
         else
             fputc(*text, out);
-    fputs(quote, out);
+    fputc('\'', out);
 }

@@ -11,5 +11,5 @@ bool shell_is_plain(const char *text);
 // Returns `text` if it's plain, and otherwise `placeholder`. Use this for untrusted names in a
 // command that a message suggests.
 const char *shell_plain_or(const char *text, const char *placeholder);
-// Writes `text` as a single word, in quotes if it needs them.
-void shell_print_word(FILE *out, const char *text);
+// Writes `text` as a single word, in single quotes.
+void shell_print_quoted(FILE *out, const char *text);

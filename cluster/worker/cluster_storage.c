@@ -49,7 +49,7 @@ static json_t *cluster_storage_examine_files(const json_t *request)
         if (access(path, F_OK) != 0 && errno == ENOENT)
             why = "no longer exists. Restore the file, or back up the machine and detach the file";
         else if (cluster_storage_has_changed_base(path, json_field_text(file, "base")))
-            why = "has a modified backing file. Back up the machine and check it with `ferry why`";
+            why = "has a backing file that may have changed. To check, run `ferry why`";
         json_object_set_new(missing, id, json_string(why));
     }
     return json_pack("{s:o, s:o}", "outside", outside, "missing", missing);

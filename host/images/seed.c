@@ -130,11 +130,12 @@ static json_t *make_configuration(const struct seed *seed)
     return configuration;
 }
 
-// Appends `text` as one word of a shell's command, with `before` in front of it.
+// Appends `text` as one word of a shell's command, with `before` in front of it. The guest's
+// scripts search the seed for these words, including their quotes.
 static void seed_add_word(FILE *script, const char *before, const char *text)
 {
     fputs(before, script);
-    shell_print_word(script, text);
+    shell_print_quoted(script, text);
 }
 
 // Returns NULL if memory is exhausted.

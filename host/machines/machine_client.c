@@ -56,7 +56,15 @@ static int machine_client_describe_dead(const struct runtime_dir *dir, const cha
     char death[RUNTIME_DEATH_SIZE];
     if (machine_client_is_elsewhere(dir, name, err))
         return -ESRCH;
-    if (reason)
+    // ferry kills a machine once its command has exited.
+    json_auto_t *command = runtime_dir_read_json(dir, name, RUNTIME_COMMAND_RECORD);
+    if (json_field_flag(command, "has_exited"))
+        error_set(err, ESRCH, "'%s' is not running (exited %u)", name,
+                  (unsigned)json_field_number(command, "exit_status"));
+    else if (reason && strcmp(reason, "crash") == 0)
+        error_set(err, ESRCH, "'%s' is not running (crash). For details, run: ferry logs %s", name,
+                  name);
+    else if (reason)
         error_set(err, ESRCH, "'%s' is not running (%s)", name, reason);
     else {
         runtime_dir_read_death(dir, name, death);

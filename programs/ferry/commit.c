@@ -64,6 +64,9 @@ static int commit_import(const struct commit_options *o, const struct image_stor
     image_progress_end(&display);
     if (r)
         return r;
+    if (config->kernel)
+        fprintf(stderr, "note: the image doesn't include the machine's kernel. Unless its disk has "
+                        "a boot loader, pass --kernel, --initrd and --append when you run it\n");
     image_print(&image, "committed", o->common.format);
     image_release(&image);
     return 0;

@@ -327,8 +327,12 @@ static json_t *info_describe_command(const char *runtime_dir, const char *name)
     saved_command_read(runtime_dir, name, &command, &(struct error){0});
     FILE *out = command.arguments ? open_memstream(&text, &size) : NULL;
     for (size_t i = 0; out && command.arguments[i]; i++) {
+        const char *word = command.arguments[i];
         fputs(i ? " " : "", out);
-        shell_print_word(out, command.arguments[i]);
+        if (*word && shell_is_plain(word))
+            fputs(word, out);
+        else
+            shell_print_quoted(out, word);
     }
     saved_command_free(&command);
     return out && fclose(out) == 0 ? json_string(text) : NULL;

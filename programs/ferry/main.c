@@ -122,6 +122,12 @@ static void print_help(FILE *out, bool all)
                  "summary of every command, or `man ferry` for the full reference.\n");
 }
 
+// Multipass's `delete` can be undone, so for machines it gets a hint instead of meaning `rm`.
+static const struct subcommand *main_find(const char *name)
+{
+    return strcmp(name, "delete") == 0 ? NULL : command_group_find(commands, name);
+}
+
 // ferry help [--all] [COMMAND]...
 static int help(char **arguments, bool all)
 {
@@ -135,7 +141,8 @@ static int help(char **arguments, bool all)
         // Only command names are passed on, because `run IMAGE ls --help` would start a machine.
         if (**arguments == '-' || strcmp(*arguments, "help") == 0 || !group || count == DEPTH_LIMIT)
             continue;
-        const struct subcommand *found = command_group_find(group, *arguments);
+        const struct subcommand *found =
+            last ? command_group_find(group, *arguments) : main_find(*arguments);
         if (!found)
             return command_group_report_unknown(last ? last->name : "", group, arguments);
         last = found;
@@ -179,7 +186,7 @@ static int main_run_command(int argc, char **argv)
         return run_command_repeat(*argv[2] ? argv[2] : NULL, argv[3], argv + 4);
     if (strcmp(name, "--version") == 0 || strcmp(name, "-v") == 0)
         name = "version";
-    const struct subcommand *command = command_group_find(commands, name);
+    const struct subcommand *command = main_find(name);
     return command ? command_execute(command, argc - 1, argv + 1)
                    : command_group_report_unknown("", commands, argv + 1);
 }

@@ -136,6 +136,8 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
     const unsigned former_hosts = forwarding_count_former_hosts(dir->path, name);
     r = start_machine(&o->common, name, o->no_command, err);
     forwarding_text_note_loss(dir->path, name, former_hosts);
+    if (!r)
+        start_note_added_shares(runtime_dir, name);
     return r && is_alive ? restart_fail_after_stop(dir, name, err) : r;
 }
 

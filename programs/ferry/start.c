@@ -7,12 +7,14 @@
 #include "host/machines/machine_scope.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_command.h"
+#include "host/machines/saved_machine.h"
 #include "host/machines/saved_memory.h"
 #include "programs/ferry/access/machine_access.h"
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/cluster/vm_replica.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/guest/run_command.h"
+#include "programs/ferry/options/set_options.h"
 #include "programs/ferry/start.h"
 #include "programs/ferry/start_at_boot.h"
 #include "programs/ferry/text/output.h"
@@ -118,6 +120,18 @@ static int start_in_cluster(const struct start_options *o, const char *name, str
     return r;
 }
 
+void start_note_added_shares(const char *runtime_dir, const char *name)
+{
+    auto_config struct machine_config config = {0};
+    saved_machine_read(runtime_dir, name, &config, &(struct error){0});
+    for (unsigned i = 0; i < config.share_count; i++)
+        if (strncmp(config.shares[i].tag, SET_SHARE_PREFIX, strlen(SET_SHARE_PREFIX)) == 0)
+            fprintf(stderr,
+                    "note: unless the guest's fstab lists '%s', it isn't mounted until you run: "
+                    "ferry wait --ready %s\n",
+                    config.shares[i].mount, name);
+}
+
 static int start_one(const struct start_options *o, const char *name,
                      const struct subcommand *command)
 {
@@ -131,6 +145,8 @@ static int start_one(const struct start_options *o, const char *name,
     const int status = start_saved(o, name, &err);
     if (err.code)
         command_fail(command, &err);
+    else if (!o->attach)
+        start_note_added_shares(o->vm.common.runtime_dir, name);
     return status;
 }
 

@@ -14,3 +14,5 @@ int start_machine(const struct common_options *common, const char *name, bool no
 // Says on standard error what to do if the policy promises a start at boot, but nothing on this
 // host does that.
 void start_note_boot(enum restart_policy policy);
+// Reminds the user of shared folders that `ferry set` added, which the guest doesn't mount at boot.
+void start_note_added_shares(const char *runtime_dir, const char *name);

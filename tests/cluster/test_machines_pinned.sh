@@ -42,7 +42,7 @@ for pool in shared ssd; do
     mv "$work/$pool/old.iso" "$work/$pool/tidied.iso"
     check "until it's back" await not reports "might not restart"
     echo other >"$work/$pool/tidied.base"
-    check "it also reports a replaced base image" await reports "tidied.ov' has a modified backing file"
+    check "it also reports a replaced base image" await reports "tidied.ov' has a backing file that may have changed"
     quiet on 1 rm --force --yes tidied
 done
 

@@ -4,6 +4,7 @@
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/time_zone.h"
+#include "host/disks/hung_storage.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/backups/backups.h"
 #include "programs/ferry/backups/in_cluster.h"
@@ -60,6 +61,10 @@ static int backups_collect(const struct backup_options *o, const char *machine,
 {
     json_auto_t *list = NULL;
     const bool is_remote = cluster_access_is_elsewhere(&o->common) && !o->password_file;
+    const char *path = json_string_value(location) ?: "";
+    if (!is_remote && path[0] == '/' && hung_storage_has(path))
+        return error_set(err, ETIMEDOUT,
+                         "cannot read repository '%s': its file server isn't responding", path);
     int r = is_remote ? backup_target_parse(target, json_string_value(location), err)
                       : backups_find_target(o, json_string_value(location), target, err);
     if (!r)

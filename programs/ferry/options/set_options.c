@@ -286,7 +286,7 @@ static int set_options_add_share(struct machine_config *config, const struct sha
     }
     // The guest may still mount a removed folder's tag. So a tag stands for one mount point.
     const char *place = share.mount ?: share.path;
-    snprintf(tag, sizeof(tag), "share-%08x", crc32c(!share.mount, place, strlen(place)));
+    snprintf(tag, sizeof(tag), SET_SHARE_PREFIX "%08x", crc32c(!share.mount, place, strlen(place)));
     share.tag = tag;
     return machine_config_append_share(config, &share, err);
 }

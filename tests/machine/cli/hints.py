@@ -45,6 +45,7 @@ def check_advice(message):
 def check_aliases():
     for typed, replacement in table("command_aliases"):
         group = {"ls": "vm ", "show": "vm ", "hosts": "cluster "}.get(replacement, "")
+        group = "image " if typed == "delete" else group
         result = ferry(f"{group}{typed} --help")
         report(f"{group}{typed} means {replacement}", result.stdout.startswith(f"Usage: ferry {group}{replacement} "), result)
 

@@ -27,6 +27,7 @@ says "wait has its status" 3 "job: exited 3" ferry wait job
 wait $!
 says "logs -f has its output and errors" 0 "out?error" cat followed
 says "the console has a log of its own" 0 "*agent*" ferry logs --console job
+says "other commands agree" 1 "*not running (exited 3)*" ferry why job
 says "ps has the status" 0 "exited 3 sh" sh -c 'ferry ps -a --format json | jq -r ".[0] | \"\(.reason) \(.exit_status) \(.command[0])\""'
 says "results and the report arrive" 0 "1 3" echo "$(cat result)" "$(jq .exit_status run.json)"
 says "the report of wait has the status" 0 3 sh -c 'ferry wait --report waited.json job >/dev/null; jq .exit_status waited.json'

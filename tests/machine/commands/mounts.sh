@@ -22,7 +22,7 @@ says "ferry still logs in to the guest" 0 "*anna" ferry ssh web id -un
 ferry kill web >/dev/null
 ferry set web --remove share0 >/dev/null
 ferry set web --share "inner:/srv/it's (\$new" >/dev/null 2>&1
-require "it boots again" ferry start web
+says "it boots again, with a reminder" 0 "*isn't mounted until you run: ferry wait --ready web*" ferry start web
 check "cp waits for ferry-guest, which needs no login as root" ferry cp inner/name root@web:/etc/name
 says "a folder that was removed is no error" 0 "web: ready" ferry wait --ready web
 says "and a new one is mounted" 0 inner ferry exec web cat "/srv/it's (\$new/name"

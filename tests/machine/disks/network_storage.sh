@@ -77,6 +77,7 @@ if [ "${1:-}" != mounted ]; then
     check "and is cloned" timeout 60 ferry clone near --name twin
     says "disks are listed" 0 "*far/disk0 *current, unresponsive*near/disk0 *current *1 MiB*" timeout 60 ferry disk ls
     says "and checked" 1 "*far/disk1: *isn't responding*" timeout 60 ferry disk check
+    says "a backup repository there is reported" 1 "*repository*isn't responding*" timeout 60 ferry backup ls --from "$work/hangs/backups"
     check "unrelated machines are removed" timeout 60 ferry rm --force --yes near twin
     says "a machine on that server is kept" 1 "*overlay*isn't responding*" timeout 60 ferry rm --yes overlaid
     says "its local base is still protected" 1 "*would corrupt*overlaid/disk0*" \
