@@ -144,7 +144,7 @@ bool agent_replica_is_damaged(const struct step *s)
     const struct owner_record *owner = s->owner;
     // Without the holder, the record is the only evidence that a remounted replica is exact.
     return s->local->is_missing_file && !s->self->over &&
-           replica_is_resting_on(owner, s->self->host) && !replica_holder_is_lost(s->view, owner);
+           replica_is_exact_on(owner, s->self->host) && !replica_holder_is_lost(s->view, owner);
 }
 
 enum agent_action agent_lapse_replica(struct step *s)

@@ -81,7 +81,7 @@ static void host_storage_list_files(json_t *files, json_t *needed, const struct 
     for (const struct resource *one = where.resources; one < where.resources + where.count; one++) {
         const json_t *pool = whereabouts_pool_of(facts, one->name);
         char path[PATH_MAX];
-        if (one->kind != RESOURCE_DISK && replica_is_resting_on(&entry->owner, host))
+        if (one->kind != RESOURCE_DISK && replica_is_exact_on(&entry->owner, host))
             continue;
         if (!pool || json_object_get(pool, "type") || facts_resolve(facts, one->name, path, NULL))
             continue;
@@ -125,7 +125,7 @@ static json_t *host_storage_learn_machine(const struct host_storage *storage,
                                           const json_t *facts)
 {
     if (!entry->machine.mod || entry->tombstone.mod ||
-        (strcmp(entry->owner.host, host) != 0 && !replica_is_resting_on(&entry->owner, host) &&
+        (strcmp(entry->owner.host, host) != 0 && !replica_is_exact_on(&entry->owner, host) &&
          strcmp(whereabouts_holder(&entry->owner), host) != 0))
         return NULL;
     const uint64_t version = entry->machine.mod + entry->owner.mod;
@@ -136,7 +136,7 @@ static json_t *host_storage_learn_machine(const struct host_storage *storage,
     host_storage_list_files(files, needed, all, entry, entry->machine.config_text, host, facts);
     if (entry->machine.next)
         host_storage_list_files(files, needed, all, entry, entry->machine.next, host, facts);
-    if (replica_is_resting_on(&entry->owner, host))
+    if (replica_is_exact_on(&entry->owner, host))
         host_storage_list_replica(files, needed, entry->uuid, facts);
     return json_pack("{s:I, s:I, s:o, s:o}", "version", (json_int_t)version, "since",
                      (json_int_t)clock_boottime_ns(), "files", files, "needed", needed);

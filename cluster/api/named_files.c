@@ -19,8 +19,7 @@ struct file_search {
     uint32_t found;                    // one bit for each checked disk that may exist
     uint32_t imported; // for each disk that the previous holder has, which must not be recreated
     uint32_t absent;   // for each disk that no host had when it was named
-    char claimant[UUID_TEXT_SIZE]; // of the last file that was probed
-    bool is_repeated;              // see named_files_are_unchecked()
+    bool is_repeated;  // see named_files_are_unchecked()
 };
 
 static bool named_file_has_owner(enum file_state state)
@@ -37,7 +36,6 @@ static enum file_state named_file_probe(struct file_search *search, const char *
              json_pack("{s:s, s:s, s:s*}", "host", host, "path", file->name, "origins",
                        search->entry->machine.path_policy),
              &result);
-    snprintf(search->claimant, sizeof(search->claimant), "%s", json_field_text(result, "machine"));
     return (enum file_state)json_field_number(result, "state");
 }
 
@@ -111,18 +109,6 @@ static int named_file_compare(struct file_search *search, unsigned index, struct
         ". To fix the pool, mount it on every host or mark it as `local`");
 }
 
-// The disk of a deleted machine keeps its epoch file. An error counts as true.
-static bool named_file_claimant_exists(struct file_search *search)
-{
-    struct record record;
-    if (record_client_get(&search->call.records, RECORD_MACHINE, search->claimant, &record,
-                          &search->call.err))
-        return true;
-    const bool exists = record.value.mod;
-    record_free(RECORD_MACHINE, &record.value);
-    return exists;
-}
-
 // A host that can't be asked doesn't block the change, because the start checks the file again.
 static int named_file_check(struct file_search *search, const struct resource *file,
                             const struct disk_config *disk, struct error *err)
@@ -149,7 +135,7 @@ static int named_file_check(struct file_search *search, const struct resource *f
                          host);
     // An existing overlay can't change its base, so it remains usable.
     if (named_file_has_owner(state) && file->kind == RESOURCE_BASE &&
-        !(search->found >> file->disk & 1) && named_file_claimant_exists(search))
+        !(search->found >> file->disk & 1))
         return error_set(err, EINVAL,
                          "it's a machine's disk, so starting or deleting that machine would "
                          "corrupt the overlay. Use `ferry clone`, or base the overlay on a copy");

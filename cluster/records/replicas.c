@@ -31,7 +31,7 @@ bool replica_is_exact(const struct replica_record *replica)
            (replica->state == REPLICA_CHOSEN && replica->was_exact);
 }
 
-bool replica_is_resting_on(const struct owner_record *owner, const char *host)
+bool replica_is_exact_on(const struct owner_record *owner, const char *host)
 {
     return owner->stage == OWNER_NONE && owner->replica.state == REPLICA_EXACT &&
            strcmp(owner->replica.host, host) == 0;

@@ -73,4 +73,4 @@ bool replica_may_exist(const struct record_view *view, const struct machine_entr
 // true.
 bool replica_assume_swap(const struct record_view *view, struct owner_record *owner);
 // Whether `host` has the exact replica of a stopped machine, which receives no further updates.
-bool replica_is_resting_on(const struct owner_record *owner, const char *host);
+bool replica_is_exact_on(const struct owner_record *owner, const char *host);

@@ -591,9 +591,7 @@ static int survey_probe(const struct survey *survey, json_t **result, struct err
                                   : evidence.status == DISK_EVIDENCE_CLAIMED  ? FILE_CLAIMED
                                   : image_format_of(fd) == IMAGE_FORMAT_QCOW2 ? FILE_QCOW2
                                                                               : FILE_PRESENT;
-    char machine[UUID_TEXT_SIZE];
-    *result =
-        json_pack("{s:i, s:s}", "state", state, "machine", uuid_format(&evidence.machine, machine));
+    *result = json_pack("{s:i}", "state", state);
     return 0;
 }
 

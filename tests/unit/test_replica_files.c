@@ -61,10 +61,10 @@ static void set_up(void)
     scene_begin(SECOND);
     scene_put("@", SCENE_GONE);
     uuid_parse(WEB, &web);
-    job = scene_parse("{'description': {'uuid': '" WEB "', 'kernel': '~/kernel', 'disks': "
-                      "[{'path': '~/" FIRST "'}, {'path': '@'}]}, 'directory': '~/" DIRECTORY "', "
-                      "'expected': {'machine': '" WEB "', 'replica': true, "
-                      "'record': {'epoch': 8}}}");
+    job =
+        scene_parse("{'description': {'uuid': '" WEB "', 'kernel': '~/kernel', 'disks': "
+                    "[{'path': '~/" FIRST "'}, {'path': '@'}]}, 'directory': '~/" DIRECTORY "', "
+                    "'expected': {'machine': '" WEB "', 'replica': true, 'record': {'epoch': 8}}}");
     request = scene_parse("{}");
     contents = "old!";
     replicate_disks(2);

@@ -262,7 +262,7 @@ static const struct row damages[] = {
     {false, {TEXT(owner.replica.host, "c")}},
 };
 
-START_TEST(a_missing_image_is_only_given_up_if_the_holder_can_resend_it)
+START_TEST(a_missing_image_is_only_marked_as_behind_if_the_holder_can_resend_it)
 {
     world.owner.replica.state = REPLICA_EXACT;
     world.local.is_missing_file = true;
@@ -387,8 +387,8 @@ int main(void)
     tcase_add_loop_test(tests, a_replica_is_kept_while_it_may_be_needed, 0, COUNT(removals));
     tcase_add_loop_test(tests, a_replica_may_exist_until_its_host_is_declared_dead, 0,
                         COUNT(survivals));
-    tcase_add_loop_test(tests, a_missing_image_is_only_given_up_if_the_holder_can_resend_it, 0,
-                        COUNT(damages));
+    tcase_add_loop_test(tests, a_missing_image_is_only_marked_as_behind_if_the_holder_can_resend_it,
+                        0, COUNT(damages));
     tcase_add_loop_test(tests, a_replica_is_only_current_while_the_process_enforces_its_limit, 0,
                         2 * COUNT(limits));
     tcase_add_loop_test(tests, a_last_update_only_counts_for_the_configuration_that_it_sent, 0, 2);

@@ -403,10 +403,12 @@ static int disk_epoch_check_record(int found, const struct record *record, const
                          "delete the file and use the disk in a new machine",
                          path);
     if (found > 0 && !uuid_equal(&record->uuid, uuid))
-        return error_set(err, EPERM,
-                         "disk image '%s' belongs to another machine (%s). If that machine no "
-                         "longer uses it, delete its .epoch file",
-                         path, uuid_format(&record->uuid, text));
+        return error_set(
+            err, EPERM, "disk image '%s' belongs to another machine (%s)%s", path,
+            uuid_format(&record->uuid, text),
+            record->epoch >= REPLICA
+                ? ""
+                : ". If you detached it from that machine, delete the disk's .epoch file");
     if (found > 0 && record->epoch >= REPLICA)
         return error_set(
             err, ESTALE,

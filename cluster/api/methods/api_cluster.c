@@ -398,8 +398,8 @@ static void api_cluster_warn_of_orphans(const struct record_view *view, json_t *
                 list,
                 json_sprintf(
                     "host '%s' has a machine that the cluster has no record of, probably because "
-                    "it was created "
-                    "after the cluster's backup. To stop it, run this on that host: ferry stop %s",
+                    "it was created after the cluster's backup. To stop it, run this on that host: "
+                    "ferry stop %s",
                     host->name, json_field_text(facts, "orphan")));
     }
 }

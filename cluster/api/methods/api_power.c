@@ -7,7 +7,6 @@
 
 #include "base/json_fields.h"
 #include "base/retry.h"
-#include "cluster/api/methods/api_replicas.h"
 #include "cluster/api/methods/api_restart.h"
 #include "cluster/records/replicas.h"
 #include "cluster/records/verdict.h"
@@ -75,9 +74,11 @@ int api_vm_start(struct api_call *call, struct change *change)
         return api_refuse(
             call, EPERM,
             "only a cluster operator can start a machine from its replica while its host is up");
+    // Before the record relies on an assumed swap, check that the replica is there.
     struct owner_record assumed = entry->owner;
+    json_auto_t *replica = NULL;
     if (from_replica && replica_assume_swap(&call->view, &assumed) &&
-        api_replicas_probe(call, entry))
+        api_step(call, "vm.replica", json_pack("{s:s}", "name", entry->uuid), &replica))
         return -call->err.code;
     if (entry->machine.desired == DESIRED_RUNNING && !from_replica) {
         if (strcmp(entry->state.state, "failed") != 0)

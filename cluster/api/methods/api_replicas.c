@@ -10,7 +10,6 @@
 #include "base/units.h"
 #include "cluster/agent/deadline.h"
 #include "cluster/api/ask_worker.h"
-#include "cluster/api/methods.h"
 #include "cluster/api/reach.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/networks.h"
@@ -256,18 +255,6 @@ int api_vm_replica(struct api_call *call)
         return error_prefix(&call->err, "cannot start from the replica on host '%s'", host);
     // This comes last, so that nobody declares a machine dead for a replica that is unusable.
     return api_blame_caller(call, replica_check_stopped(&call->view, entry, &call->err));
-}
-
-int api_replicas_probe(struct api_call *call, const struct machine_entry *entry)
-{
-    struct api_call probe; // has its own view, so that `entry` stays valid
-    json_auto_t *result = NULL;
-    api_call_open(&probe, call->api, call->records.timeout_ns);
-    probe.caller = call->caller;
-    const int r = api_step(&probe, "vm.replica", json_pack("{s:s}", "name", entry->uuid), &result);
-    call->err = probe.err;
-    api_call_close(&probe);
-    return r;
 }
 
 static json_t *api_replicas_describe_lost_disk(const char *host, const json_t *pool)

@@ -17,6 +17,3 @@ int api_replicas_check_deletion(struct api_call *call, const struct machine_entr
 json_t *api_replicas_describe(const struct machine_entry *entry);
 // Adds a warning for each host that still has disks from before a failover.
 void api_replicas_warn_of_lost_disks(const struct record_view *view, json_t *warnings);
-// Asks the replica's host whether the machine could start there. Returns 0, or -errno with a
-// message in call->err.
-int api_replicas_probe(struct api_call *call, const struct machine_entry *entry);

@@ -202,7 +202,7 @@ static const struct machine_entry *api_storage_find_exact_replica(struct api_cal
     for (size_t i = 0; i < call->view.machine_count; i++) {
         const struct machine_entry *entry = &call->view.machines[i];
         const struct owner_record *owner = &entry->owner;
-        if (replica_is_resting_on(owner, host) && !replica_holder_is_lost(&call->view, owner) &&
+        if (replica_is_exact_on(owner, host) && !replica_holder_is_lost(&call->view, owner) &&
             api_storage_is_used_by(call, entry, host, key))
             return entry;
     }

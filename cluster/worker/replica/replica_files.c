@@ -442,7 +442,7 @@ static int replica_files_check_space(const struct replica_files *replica, struct
         device = st.st_dev;
         char size[32];
         if (free_space_check(file->fd, needed))
-            return error_set(err, ENOSPC, "the replica's pool is too full for another %s",
+            return error_set(err, ENOSPC, "the replica's pool doesn't have %s of free space",
                              units_format_size(needed, size, sizeof(size)));
     }
     return 0;
@@ -495,10 +495,10 @@ int replica_files_begin(struct replica_files *replica, json_t *request, json_t *
         return error_set(err, EIO, "cannot read '%s/state'. If the file is damaged, delete it",
                          json_field_text(replica->job, "directory"));
     replica->begun = json_incref(request);
-    if (replica_files_check_inodes(replica, err))
-        return -err->code;
     // Opening an image may take over another file, after which the state is stale, too.
     int r = replica_files_drop_stale_state(replica);
+    if (!r && replica_files_check_inodes(replica, err))
+        return -err->code;
     if (!r && !replica->state)
         r = replica_files_adopt_old_copies(replica);
     if (!r && replica_files_open_update(replica, &missing, err))

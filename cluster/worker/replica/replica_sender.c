@@ -295,8 +295,9 @@ static json_t *replica_sender_describe(const struct replica_sender *s, struct er
 // Starts an update on the receiver, and learns what the replica has.
 static int replica_sender_begin(struct replica_sender *s, struct error *err)
 {
-    json_auto_t *reply = NULL, *request = replica_sender_describe(s, err);
-    if (!request || replica_sender_connect(s, err))
+    json_auto_t *reply = NULL;
+    json_auto_t *request = replica_sender_connect(s, err) ? NULL : replica_sender_describe(s, err);
+    if (!request)
         return -err->code;
     replica_link_queue_json(&s->link, REPLICA_BEGIN, json_incref(request));
     if (replica_sender_await(s, REPLICA_REPLY, &reply, err))

@@ -39,11 +39,11 @@ static void cluster_storage_warn_of_replicas(const json_t *result)
     const json_t *name;
     size_t i;
     json_array_foreach (json_object_get(result, "replicated"), i, name)
-        fprintf(stderr,
-                "warning: the replica of '%s' may be newer than its disks on this storage, and a "
-                "plain start "
-                "overwrites it. To use the replica, run: ferry start %s --from-replica\n",
-                output_text(name), output_text(name));
+        fprintf(
+            stderr,
+            "warning: the replica of '%s' may be newer than its disks on this storage, and a "
+            "plain start overwrites it. To use the replica, run: ferry start %s --from-replica\n",
+            output_text(name), output_text(name));
 }
 
 const struct subcommand cluster_adopt_storage = {

@@ -14,7 +14,7 @@ const struct other_name command_hints[] = {
     {"container prune",
      "list stopped machines with `ferry ps -a`, and delete them with `ferry rm NAME`"},
     {"container", "omit this word, as in `ferry ps` or `ferry stop NAME`"},
-    {"delete", "use `ferry rm NAME`, which deletes the machine's disks for good"},
+    {"delete", "use `ferry rm NAME`, which deletes the machine's disks permanently"},
     {"destroy", "use `ferry kill NAME` to power a machine off, or `ferry rm NAME` to delete it"},
     {"disk add", "use `ferry set NAME --disk FILE,size=SIZE`"},
     {"disk create", "use `ferry set NAME --disk FILE,size=SIZE`"},
@@ -32,8 +32,7 @@ const struct other_name command_hints[] = {
     {"save", "use `ferry disk export NAME/disk0 FILE` on a machine created from the image"},
     {"shutdown", "use `ferry stop NAME`"},
     {"status", "use `ferry ps -a` or `ferry info NAME`"},
-    {"suspend", "use `ferry pause NAME`, which keeps the memory in use, or take a snapshot and "
-                "stop the machine"},
+    {"suspend", "use `ferry pause NAME`, which doesn't free the machine's memory"},
     {"system", "use `ferry prune` to free disk space, or `ferry disk ls` to see disk usage"},
     {"umount", "use `ferry set NAME --remove /PATH`"},
     {"update", "use `ferry set NAME --cpus N --memory SIZE`"},
