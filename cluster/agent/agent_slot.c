@@ -326,9 +326,9 @@ static void agent_slot_plan_copies(const struct agent_driver *driver, struct age
             rules->creatable_files |= may_create ? bit : 0;
             rules->unshared_files |= one->class != RESOURCE_SHARED ? bit : 0;
         }
-        if (one->kind & (RESOURCE_ISO | RESOURCE_BASE) && one->class == RESOURCE_PINNED &&
-            !one->pool[0])
-            rules->pinned_files |= UINT32_C(4) << one->disk;
+        if (one->kind & (RESOURCE_ISO | RESOURCE_BASE) &&
+            (!may_create || (one->class == RESOURCE_PINNED && !one->pool[0])))
+            rules->guarded_files |= UINT32_C(4) << one->disk;
         // A local disk doesn't need its base image, because it can be copied in full.
         const bool is_needed = one->kind == RESOURCE_BASE
                                    ? !(slot->local_disks >> one->disk & 1)

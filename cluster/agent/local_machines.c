@@ -628,7 +628,7 @@ int local_receive(struct local_machines *machines, const struct local_start *sta
                                          machines->ca, "peer", peer[0] ? peer : NULL));
     json_field_set_number(settings, "creatable", start->copy_rules.creatable_files);
     json_field_set_number(settings, "unshared", start->copy_rules.unshared_files);
-    json_field_set_number(settings, "pinned", start->copy_rules.pinned_files);
+    json_field_set_number(settings, "guarded", start->copy_rules.guarded_files);
     json_set_change(settings, "needs_variables", start->copy_rules.needs_variables);
     spawn->copies = start->new_disks;
     spawn->advertised = start->from_cluster ? NULL : machines->advertised;

@@ -89,7 +89,7 @@ struct local_start {
     struct copy_rules {
         uint32_t pinned_disks; // read-only disks that a receiver copies if they are missing
         uint32_t creatable_files, unshared_files,
-            pinned_files; // these and the next are as in struct receiver
+            guarded_files; // these and the next are as in struct receiver
         bool needs_variables;
     } copy_rules;
     struct disk_expectation expected;

@@ -18,7 +18,7 @@ struct receiver {
     bool allow_images;        // new disks may reuse this host's images and old copies
     uint32_t creatable_files; // one bit for each file (machine_image_fd()) to copy if it's missing
     uint32_t unshared_files;  // and for each one that isn't in a shared pool
-    uint32_t pinned_files;    // and for each disk's file that isn't in any pool
+    uint32_t guarded_files;   // and for each disk's file that is in no pool, or can't be created
     bool needs_variables;     // the UEFI variable store must be the source's very file
     const json_t *login;      // how ferry logs in to the machine (login_export()); NULL: unknown
     const char *image_name;   // as in struct incoming_files

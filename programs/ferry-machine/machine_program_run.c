@@ -255,7 +255,7 @@ static int machine_program_receive(const struct parsed_request *parsed, const js
                                 .creatable_files =
                                     (uint32_t)json_field_number(settings, "creatable"),
                                 .unshared_files = (uint32_t)json_field_number(settings, "unshared"),
-                                .pinned_files = (uint32_t)json_field_number(settings, "pinned"),
+                                .guarded_files = (uint32_t)json_field_number(settings, "guarded"),
                                 .needs_variables = json_field_flag(settings, "needs_variables"),
                                 .keep = json_field_flag(settings, "keep"),
                                 .detach = json_field_flag(settings, "detach"),

@@ -236,13 +236,14 @@ static int receiver_provide_files(struct receiver *receiver, const struct machin
             !incoming_files_is_missing(request->lease, path))
             continue;
         const bool may_create = receiver->creatable_files >> (2 + i) & 1;
-        if (!may_create && !disk->base) // a missing base may not be needed
+        const bool is_guarded = receiver->guarded_files >> (2 + i) & 1;
+        if (is_guarded && !may_create && !disk->base) // a missing base may not be needed
             return error_set(err, ENOENT,
                              "'%s' is missing on the destination, and a migration can't create it "
                              "there. Copy the file to that host",
                              path);
         // An operator can edit the record without the process, and so give another file this path.
-        if (may_create && receiver->pinned_files >> (2 + i) & 1 &&
+        if (is_guarded && may_create &&
             !machine_offer_has_file(&migration_target_description(request->incoming)->offer, disk))
             return error_set(err, EXDEV,
                              "the running machine uses a different file than '%s' for disk%u. "
