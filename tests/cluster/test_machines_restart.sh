@@ -63,7 +63,7 @@ delete plugged
 truncate -s 1M "$work/near1/second.img"
 require "a machine has two local disks" create taker --disk near:1M --disk near:second.img
 require "it leaves one on another host" eval 'quiet on 1 migrate taker h2 && quiet on 1 set taker --remove disk1 && quiet on 1 migrate taker h1'
-add_next_disk taker 'path: "near:second.img"'
+unclaimed "$work/near1/second.img" add_next_disk taker 'path: "near:second.img"'
 says "a restart refuses that disk's old copy" 1 "*cannot restart*stale or incomplete copy*" on 1 restart taker
 quiet on 1 vm set taker --remove disk1
 epoch=$(ls "$work"/near1/taker-*.epoch)

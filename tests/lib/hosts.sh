@@ -345,7 +345,7 @@ front_pid() { # HOST
     pgrep -P "$(ferryd_pid "$1")" -x ferry-front
 }
 
-# Runs a command while a disk's epoch file is hidden, to base an overlay on that disk as 0.4.0 allowed.
+# Runs a command while a disk's epoch file is hidden, to create a configuration that only 0.4.0 accepted.
 unclaimed() { # DISK COMMAND...
     local epoch="$1.epoch" status=0
     shift

@@ -1,9 +1,11 @@
 // ferry cluster: status, hosts, drain, undrain, remove; the table of all its commands
+#include <fnmatch.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/json_fields.h"
+#include "base/text/phrases.h"
 #include "base/text/text_list.h"
 #include "base/units.h"
 #include "programs/ferry/access/daemon_access.h"
@@ -311,7 +313,9 @@ static void cluster_print_obstacle(const json_t *machine, const json_t *last)
         fprintf(stderr, "%s: cannot migrate yet: %s (see `ferry cluster status`)\n",
                 output_text_of(machine, "name"), reason);
     const char *failure = output_text_of(machine, "reason");
-    if (before && *failure && strcmp(output_text_of(machine, "state"), "running") == 0 &&
+    const bool is_routine = fnmatch(PHRASE_MIGRATING " to '*'", failure, 0) == 0;
+    if (before && *failure && !is_routine &&
+        strcmp(output_text_of(machine, "state"), "running") == 0 &&
         strcmp(output_text_of(before, "reason"), failure) != 0)
         fprintf(stderr, "%s: %s\n", output_text_of(machine, "name"), failure);
 }
