@@ -45,7 +45,7 @@ prove() (
     ferryd_kill 3
     facts 3 --host-pool "data=$work/copy"
     ferryd_start 3
-    check "a copy loses the proof" await has_states "shared shared unshared"
+    check "a host that has shared the storage does not accept a copy" await has_states "shared shared missing"
     await machine_runs_with db .deadline
     power_off 1
     check "the machine fails over to the other client of the server" await machine_runs_with db '.host == "h2"' 2

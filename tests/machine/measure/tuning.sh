@@ -25,8 +25,8 @@ node=$([ ! -e /sys/devices/system/node/node0 ] || echo --numa-node=0)
 
 says "a balloon is refused" 2 "*--balloon cannot be used*" run web idle "$backing" --balloon
 says "so is half a huge page" 2 "*multiple of 2M*" run web idle --hugepages --memory 33M
-[ "$backing" = --hugepages ] && needed="31457280 needed" || needed="needs 60 TiB"
-says "more memory than the host has" 1 "*$backing*$needed*" run web idle "$backing" --memory 60T
+[ "$backing" = --hugepages ] && needed="huge pages (31457280 needed" || needed="$backing*needs 60 TiB"
+says "more memory than the host has" 1 "*$needed*" run web idle "$backing" --memory 60T
 says "a node that the host lacks" 1 "*node 1000 doesn't exist*" run web idle --numa-node 1000
 says "and CPUs that ferry may not use" 1 "*none of*CPUs ($((cpu + 1)))*" run web idle --io-affinity $((cpu + 1))
 require "an ordinary machine starts" run plain idle
