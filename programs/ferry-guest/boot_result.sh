@@ -1,11 +1,23 @@
 #!/bin/sh
 # Runs in a guest whose cloud-init has finished (programs/ferry/guest/guest_boot.c). Prints what the user should know.
-# The host adds the functions of mount_shares.sh, and list_shares(), which prints the tag and the mount point of each shared folder.
+# The host adds mount_functions(), which prints mount_shares.sh and a function list_shares(). That prints the tag and the mount point
+# of each shared folder.
+eval "$(mount_functions)"
 FAILED=3
 ASK_AGAIN=4 # the guest is about to reboot or to power off, or has just rebooted
 NOT_MOUNTED=5
 result=/run/cloud-init/result.json
 reported=/var/lib/cloud/instance/ferry-errors-reported
+
+# Saves a script with the current folders, which start.sh runs early in later boots.
+save_shares() {
+    saved=/var/lib/cloud/instance/ferry-shares
+    {
+        mount_functions
+        echo 'each_share() { list_shares | LC_ALL=C sort -k 2 | while read -r tag place; do $1 "$tag" "$place"; done; }'
+        echo mount_shares
+    } >$saved.new && sync $saved.new && mv $saved.new $saved && sync ${saved%/*}
+}
 
 # The seed is missing the folders that were added later. Outer folders are mounted first.
 # shellcheck disable=SC2034
@@ -13,6 +25,7 @@ mount_added_shares() {
     is_first_boot='' turn=early
     list_shares | LC_ALL=C sort -k 2 | while read -r tag mount_point; do
         ! grep -qsF "\$1 '$tag' " /var/lib/cloud/instance/boothooks/* || continue
+        save_shares
         mkdir -p /run/ferry-shares
         sed -i "/^$tag /d" /run/ferry-shares/failed 2>/dev/null # from an earlier attempt
         ! grep -q "^$tag .* virtiofs " /proc/mounts || continue

@@ -59,6 +59,8 @@ ExecStopPost=-/bin/umount $seed"
 start() { # LOGIN_USER
     mkdir /run/ferry-guest 2>/dev/null || return 0 # cloud-init can run a hook twice
     install_program /run/ferry-guest || return
+    # If boot_result.sh saved a newer list of shared folders, it replaces the seed's.
+    [ ! -e /var/lib/cloud/instance/ferry-shares ] || sh /var/lib/cloud/instance/ferry-shares
     if [ -d /run/systemd/system ]; then
         install_unit "$1"
         install_identity_unit "$1"

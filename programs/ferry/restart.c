@@ -104,10 +104,9 @@ static void restart_warn_of_kill(const char *name, const char *how)
                 name);
 }
 
-static int restart_here(const struct runtime_dir *dir, const char *name, void *opaque,
-                        struct error *err)
+static int restart_stop_and_start(const struct runtime_dir *dir, const char *name,
+                                  const struct vm_options *o, struct error *err)
 {
-    const struct vm_options *o = opaque;
     const char *runtime_dir = o->common.runtime_dir, *how = "stopped";
     __attribute__((unused)) auto_close int lock = restart_lock_take(runtime_dir, name);
     const bool is_alive = runtime_dir_may_run(dir, name);
@@ -136,9 +135,16 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
     const unsigned former_hosts = forwarding_count_former_hosts(dir->path, name);
     r = start_machine(&o->common, name, o->no_command, err);
     forwarding_text_note_loss(dir->path, name, former_hosts);
-    if (!r)
-        start_note_added_shares(runtime_dir, name);
     return r && is_alive ? restart_fail_after_stop(dir, name, err) : r;
+}
+
+static int restart_here(const struct runtime_dir *dir, const char *name, void *opaque,
+                        struct error *err)
+{
+    const int r = restart_stop_and_start(dir, name, opaque, err);
+    if (!r)
+        start_mount_added_shares(opaque, name);
+    return r;
 }
 
 static int restart_in_cluster(const char *name, void *opaque, struct error *err)

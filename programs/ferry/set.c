@@ -489,23 +489,6 @@ static int set_check_files(const struct set_options *o, struct error *err)
     return r ? r : machine_files_check_devices(&o->nics, err);
 }
 
-// A guest's seed only has the folders of its first boot.
-static void set_note_mounts(const struct change *change)
-{
-    for (unsigned i = 0; i < change->config.share_count; i++) {
-        const struct share_config *share = &change->config.shares[i];
-        bool is_new = true;
-        for (unsigned k = 0; k < change->before.share_count; k++)
-            is_new = is_new && strcmp(change->before.shares[k].tag, share->tag) != 0;
-        if (is_new)
-            fprintf(
-                stderr,
-                "note: to mount '%s', run `ferry wait --ready %s` after the next start. To mount "
-                "it on every boot, add this to the guest's /etc/fstab: %s %s virtiofs nofail 0 0\n",
-                share->path, change->name, share->tag, share->mount);
-    }
-}
-
 // Other clients of the control socket can add devices of which this host has no record. These
 // placeholders let the user address them by ID, and never match a saved device.
 static int set_add_unrecorded(struct change *change, struct error *err)
@@ -730,7 +713,6 @@ static int set_one(const struct runtime_dir *dir, const char *name, void *opaque
         set_report_print(change.report, name, change.client, o->common.format);
         json_decref(change.report);
         if (!r) {
-            set_note_mounts(&change);
             host_path_warn_of_disks(&o->added, o->common.runtime_dir);
             set_options_warn_of_removals(o, set_running(&change) ?: &change.before);
             set_options_note_nics(o, &change.config);
@@ -780,6 +762,7 @@ static int set_run(const struct subcommand *command, int argc, char **argv)
 // The options of `ferry run` that a machine doesn't keep.
 static const struct option_hint set_hints[] = {
     {"--name", "use `ferry rename OLD NEW`"},
+    {"--unshare", "use --remove /PATH, with the folder's mount point"},
     {"--disk-cache", "use --disk disk0,cache=MODE"},
     {"--user", FIRST_BOOT},
     {"--ssh-key", FIRST_BOOT},

@@ -13,6 +13,8 @@
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/cluster/vm_replica.h"
 #include "programs/ferry/commands.h"
+#include "programs/ferry/guest/guest_access.h"
+#include "programs/ferry/guest/guest_boot.h"
 #include "programs/ferry/guest/run_command.h"
 #include "programs/ferry/options/set_options.h"
 #include "programs/ferry/start.h"
@@ -120,16 +122,34 @@ static int start_in_cluster(const struct start_options *o, const char *name, str
     return r;
 }
 
-void start_note_added_shares(const char *runtime_dir, const char *name)
+static bool start_has_added_share(const struct machine_config *config)
 {
+    for (unsigned i = 0; i < config->share_count; i++)
+        if (strncmp(config->shares[i].tag, SET_SHARE_PREFIX, strlen(SET_SHARE_PREFIX)) == 0)
+            return true;
+    return false;
+}
+
+void start_mount_added_shares(const struct vm_options *o, const char *name)
+{
+    const char *runtime_dir = o->common.runtime_dir;
     auto_config struct machine_config config = {0};
+    struct runtime_dir dir;
+    struct guest_access access;
+    struct error err = {0};
     saved_machine_read(runtime_dir, name, &config, &(struct error){0});
-    for (unsigned i = 0; i < config.share_count; i++)
-        if (strncmp(config.shares[i].tag, SET_SHARE_PREFIX, strlen(SET_SHARE_PREFIX)) == 0)
-            fprintf(stderr,
-                    "note: unless the guest's fstab lists '%s', it isn't mounted until you run: "
-                    "ferry wait --ready %s\n",
-                    config.shares[i].mount, name);
+    // A saved command mounts the folders itself before it runs.
+    if (!config.guest_program || !start_has_added_share(&config) ||
+        (!o->no_command && saved_command_exists(runtime_dir, name)) ||
+        runtime_dir_open(&dir, runtime_dir, NULL) != 0)
+        return;
+    if (guest_access_open(&access, &o->common, name, &err) ||
+        guest_boot_await(access.client, &dir, name, config.kernel ? START_KERNEL : START_FIRMWARE,
+                         &err))
+        fprintf(stderr, "warning: '%s' started, but its shared folders may not be mounted: %s\n",
+                name, err.message);
+    guest_access_close(&access);
+    runtime_dir_close(&dir);
 }
 
 static int start_one(const struct start_options *o, const char *name,
@@ -145,8 +165,8 @@ static int start_one(const struct start_options *o, const char *name,
     const int status = start_saved(o, name, &err);
     if (err.code)
         command_fail(command, &err);
-    else if (!o->attach)
-        start_note_added_shares(o->vm.common.runtime_dir, name);
+    else if (!o->attach && status == STATUS_OK)
+        start_mount_added_shares(&o->vm, name);
     return status;
 }
 

@@ -1,7 +1,7 @@
 // Starts a saved machine, for the commands `ferry start` and `ferry restart`.
 #pragma once
 
-#include "programs/ferry/options.h"
+#include "programs/ferry/cluster/vm.h"
 #include "vmm/config/machine_config.h"
 
 #define OPTION_NO_COMMAND(type, member)                                                            \
@@ -14,5 +14,6 @@ int start_machine(const struct common_options *common, const char *name, bool no
 // Says on standard error what to do if the policy promises a start at boot, but nothing on this
 // host does that.
 void start_note_boot(enum restart_policy policy);
-// Reminds the user of shared folders that `ferry set` added, which the guest doesn't mount at boot.
-void start_note_added_shares(const char *runtime_dir, const char *name);
+// If `ferry set` has added a shared folder to a machine that just started, waits for the guest to
+// boot and mounts the folder, which the seed doesn't list. Prints a warning if that fails.
+void start_mount_added_shares(const struct vm_options *options, const char *name);

@@ -117,11 +117,13 @@ static char *guest_boot_make_script(const struct runtime_dir *dir, const char *n
     FILE *script = open_memstream(&text, &length);
     if (!script)
         return NULL;
-    // Configurations have no control characters there, so no line can end the here-document.
-    fprintf(script, "%slist_shares() {\ncat <<'END'\n", guest_boot_functions);
+    // Configurations have no control characters there, so no line can end a here-document.
+    fprintf(script,
+            "mount_functions() {\ncat <<'END_OF_FUNCTIONS'\n%slist_shares() {\ncat <<'END'\n",
+            guest_boot_functions);
     for (unsigned i = 0; i < running.share_count; i++)
         fprintf(script, "%s %s\n", running.shares[i].tag, running.shares[i].mount);
-    fprintf(script, "END\n}\n%s", guest_boot_script);
+    fprintf(script, "END\n}\nEND_OF_FUNCTIONS\n}\n%s", guest_boot_script);
     if (fclose(script) == 0)
         return text;
     free(text);
