@@ -142,6 +142,8 @@ struct image_pull_options {
     // For an import: the file's path without links, if the caller has resolved it already.
     const char *resolved;
     bool (*ask)(const char *const *paths, unsigned count);
+    // For an import: the machine that the file is the disk of (import/appliance.h), or NULL.
+    struct appliance *machine;
 };
 
 // Downloads the current image of a distribution, verifies it, converts it, and gives it its name. A

@@ -1,6 +1,7 @@
 // ferry commit: makes an image from a machine's disk
 #include <fcntl.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
@@ -8,10 +9,12 @@
 #include "host/clones/template.h"
 #include "host/images/catalogue.h"
 #include "host/images/image_format.h"
+#include "host/images/import/appliance.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/host/image.h"
 #include "programs/ferry/text/image_progress.h"
+#include "vmm/boot/boot_disk.h"
 
 struct commit_options {
     struct common_options common;
@@ -31,6 +34,31 @@ static int commit_check_disk(const struct disk_config *disk, struct error *err)
                      disk->number);
 }
 
+// A disk without a boot loader is only usable with the kernel that the machine ran.
+static bool commit_needs_kernel(const struct machine_config *config, const char *disk)
+{
+    auto_close int fd = path_open(disk, O_RDONLY | O_CLOEXEC, 0);
+    return config->kernel && boot_disk_choose_firmware(fd, FIRMWARE_NONE) == FIRMWARE_NONE;
+}
+
+// `path` may be NULL, which leaves the result empty.
+static int commit_resolve(const char *path, char result[APPLIANCE_PATH_SIZE], struct error *err)
+{
+    char resolved[PATH_MAX] = "";
+    int r = path ? path_links_follow(path, resolved) : 0;
+    if (!r && snprintf(result, APPLIANCE_PATH_SIZE, "%s", resolved) >= APPLIANCE_PATH_SIZE)
+        r = -ENAMETOOLONG;
+    return r ? error_set_errno(err, -r, "cannot open '%s'", path) : 0;
+}
+
+static int commit_describe_kernel(const struct machine_config *config, struct appliance *machine,
+                                  struct error *err)
+{
+    snprintf(machine->append, sizeof(machine->append), "%s", config->append);
+    return commit_resolve(config->kernel, machine->files[APPLIANCE_KERNEL], err)
+               ?: commit_resolve(config->initrd, machine->files[APPLIANCE_INITRD], err);
+}
+
 static int commit_import(const struct commit_options *o, const struct image_store *store,
                          const struct machine_config *config, struct error *err)
 {
@@ -44,29 +72,31 @@ static int commit_import(const struct commit_options *o, const struct image_stor
     }
     if (!system)
         return error_set(err, ENOENT, "'%s' has no writable disk", o->common.arguments[0]);
-    int r = commit_check_disk(system, err);
-    if (r)
-        return r;
-    char resolved[PATH_MAX];
-    r = path_links_follow(system->path, resolved);
-    if (r)
-        return error_set_errno(err, -r, "cannot open '%s'", system->path);
+    struct appliance machine = {.disk_count = 1, .nic_count = 1};
+    const char *files[] = {machine.disks[0].path, machine.files[APPLIANCE_KERNEL],
+                           machine.files[APPLIANCE_INITRD], NULL};
+    const bool needs_kernel = commit_needs_kernel(config, system->path);
+    if (commit_check_disk(system, err) ||
+        commit_resolve(system->path, machine.disks[0].path, err) ||
+        (needs_kernel && commit_describe_kernel(config, &machine, err)))
+        return -err->code;
     struct image_progress_display display;
-    const struct image_pull_options transfer = {.resolved = resolved,
-                                                .progress = image_progress_show,
-                                                .note = image_progress_note,
-                                                .opaque = &display,
-                                                .size_limit = disk_stamp_read(system->path).size};
+    const struct image_pull_options transfer = {
+        .resolved = files[0],
+        .machine = needs_kernel ? &machine : NULL,
+        .allowed_files = files,
+        .progress = image_progress_show,
+        .note = image_progress_note,
+        .opaque = &display,
+        .size_limit = MAX(disk_stamp_read(system->path).size, UINT32_MAX)};
     struct image image;
     image_progress_begin(&display);
     display.quiet = o->quiet;
-    r = image_store_import(store, system->path, o->common.arguments[1], &transfer, &image, err);
+    const int r =
+        image_store_import(store, system->path, o->common.arguments[1], &transfer, &image, err);
     image_progress_end(&display);
     if (r)
         return r;
-    if (config->kernel)
-        fprintf(stderr, "note: the image doesn't include the machine's kernel. Unless its disk has "
-                        "a boot loader, pass --kernel, --initrd and --append when you run it\n");
     image_print(&image, "committed", o->common.format);
     image_release(&image);
     return 0;
@@ -132,7 +162,8 @@ const struct subcommand command_commit = {
     .summary = "Create an image from a machine's disk",
     .details = "If the machine is running, its file systems are frozen briefly. The image contains "
                "all of the machine's files, including user accounts and secrets, but each machine "
-               "created from it has its own identity.",
+               "created from it has its own identity. If the disk has no boot loader, the image "
+               "also includes the machine's kernel, initrd and kernel command line.",
     .examples = "# Build an image with gcc installed\n"
                 "ferry run --name base debian sh -c 'apt-get update; apt-get install -y gcc'\n"
                 "ferry commit base builder\n",

@@ -279,7 +279,10 @@ int image_store_import(const struct image_store *store, const char *file, const 
         whole_name, {.source = file, .image.added = (uint64_t)time(NULL)}, image};
     image->lock = -1;
     if (name && *name && !image_name_is_valid(name))
-        return error_set(err, EINVAL, "invalid image name '%s' (examples: mine, debian:12)", name);
+        return error_set(err, EINVAL,
+                         "invalid image name '%s': expected lowercase letters, digits, '.', '_' or "
+                         "'-', with an optional ':TAG'",
+                         name);
     snprintf(whole_name, sizeof(whole_name), "%s", name ? name : "");
     target.record.image.origin =
         options && options->is_implicit ? IMAGE_ORIGIN_IMPLICIT : IMAGE_ORIGIN_IMPORT;
@@ -302,7 +305,8 @@ int image_store_import(const struct image_store *store, const char *file, const 
         .source = file,
         .limit = options && options->size_limit ? options->size_limit : default_limit,
         .directory = -1};
-    r = import_any(&files, path, 0, &target, err);
+    r = options && options->machine ? import_machine(&files, path, options->machine, &target, err)
+                                    : import_any(&files, path, 0, &target, err);
     import_files_free(&files);
     if (r)
         image_store_remove_added(&recording);

@@ -40,7 +40,8 @@ check "with the whole disk" cmp "$work/tiny.raw" "$(ferry image inspect mine | j
 says "but not under a distribution's name" 1 "*'debian' is reserved*" ferry commit job debian
 require "the hint for export works" sh -c "$(ferry export job 2>&1 | cut -d'`' -f2 | sed 's/NAME/job/; s/FILE/whole.raw/')"
 check "and gives the whole disk" cmp "$work/tiny.raw" whole.raw
-require "a machine starts from the image" ferry run mine ${command_image#tiny} --name copy -d --no-wait
+require "a machine starts from the image, which includes the kernel" ferry run mine --memory 32M --net none --user root --name copy -d --no-wait
+check "and its command line" eval 'ferry inspect copy | jq -r .append | grep -w test=program'
 check "and gets its own machine ID" grep -aq "prepare_login .* $(ferry inspect copy | jq -r .uuid | tr -d -)" \
     "$(ferry inspect copy | jq -r '.disks[1].path')"
 says "a running machine can be committed" 0 "*other" ferry commit copy other
