@@ -352,6 +352,15 @@ static const char *preview_format_addressing(const struct net_addressing *addres
     return out;
 }
 
+// Whether the NIC's network only exists on this host, even if another host has one like it.
+static bool preview_is_host_only(const struct net_config *net)
+{
+    struct network network;
+    return net->kind == NET_NAMED &&
+           network_read(&network, net->interface, &(struct error){0}) == 0 && network.own_bridge &&
+           !network.vxlan;
+}
+
 // The machine's process makes the same comparison when it arrives (vmm/machine_renewal.c).
 static void preview_note_addresses(const struct preview *p)
 {
@@ -371,7 +380,51 @@ static void preview_note_addresses(const struct preview *p)
                     "static address or ignores link changes, update its address manually",
                     config->nets[i].number, preview_format_addressing(&former, texts[0]),
                     preview_format_addressing(&present, texts[1])));
+        else if (preview_is_host_only(&config->nets[i]))
+            json_array_append_new(
+                p->notes,
+                json_sprintf(
+                    "network '%s' on the destination isn't connected to other hosts, so "
+                    "open connections on net%u will hang. To keep them, use a network with --vxlan",
+                    config->nets[i].interface, config->nets[i].number));
     }
+}
+
+// Writes the ports that `net` publishes in `source` but not here, and returns whether there are
+// any.
+static bool incoming_lacks_ports(const struct net_config *net, const struct machine_config *source,
+                                 char ports[NET_FORWARDS_SIZE])
+{
+    const struct net_config *former = machine_config_find_net(source, net->number);
+    net_forwards_without_login(former ? former->forwards : NULL, ports);
+    return *ports && !net->forwards;
+}
+
+int incoming_keep_ports(struct machine_config *granted, const struct machine_config *source,
+                        struct error *err)
+{
+    char ports[NET_FORWARDS_SIZE];
+    int r = 0;
+    for (unsigned i = 0; i < granted->net_count && !r; i++) {
+        struct net_config *net = &granted->nets[i];
+        if (incoming_lacks_ports(net, source, ports) &&
+            (net->kind == NET_USER ||
+             (net->kind == NET_NAMED && network_can_publish(net->interface))))
+            r = machine_config_set_text(&net->forwards, ports, err);
+    }
+    return r;
+}
+
+static void preview_note_lost_ports(const struct preview *p)
+{
+    const struct machine_config *config = &p->description.config;
+    char ports[NET_FORWARDS_SIZE];
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (incoming_lacks_ports(&config->nets[i], &p->source, ports))
+            json_array_append_new(p->notes,
+                                  json_sprintf("net%u will lose its published ports (%s) because "
+                                               "its new network can't publish any",
+                                               config->nets[i].number, ports));
 }
 
 // A guest's driver reads the MTU only once, and nothing tells the guest of frames that don't fit.
@@ -491,6 +544,7 @@ static int preview_complete(struct preview *p, struct error *err)
     }
     preview_note_forwarding(p);
     preview_note_addresses(p);
+    preview_note_lost_ports(p);
     preview_note_mtus(p);
     r = next_start_merge(&next, config, request->requested, request->next_start, err);
     if (!r)

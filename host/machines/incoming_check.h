@@ -11,6 +11,10 @@
 // start a machine afterwards.
 json_t *incoming_check_preview(struct start_request *request, const json_t *config_json,
                                const json_t *preview);
+// Gives each NIC of `granted` that has no published ports those that it has in `source`, if its
+// network on this host supports them.
+int incoming_keep_ports(struct machine_config *granted, const struct machine_config *source,
+                        struct error *err);
 // Checks that the machine can publish its ports.
 int incoming_check_ports(const char *runtime_dir, const struct machine_config *config,
                          struct error *err);

@@ -115,13 +115,25 @@ static int publish_check_free(const struct published_ports *range, const json_t 
     return 0;
 }
 
+static bool network_publishes(const struct network *network)
+{
+    return network_may_route(network) && network->filters;
+}
+
+bool network_can_publish(const char *name)
+{
+    struct network network;
+    return network_read(&network, name, &(struct error){0}) == 0 && network_publishes(&network) &&
+           network.dhcp;
+}
+
 int network_publish_check(const struct network *network, const struct network_nic *nic,
                           bool has_address, struct error *err)
 {
     struct published_ports one;
     if (!nic->forwards)
         return 0;
-    if (!network_may_route(network) || !network->filters)
+    if (!network_publishes(network))
         return error_set(err, ENOTSUP,
                          "ports can only be published if this host is the guest's gateway. Create "
                          "a new network with --nat, or add --net user");

@@ -26,7 +26,6 @@
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "migrate/source.h"
-#include "vmm/config/nic_changes.h"
 #include "vmm/cpu/cpu_model.h"
 #include "vmm/qcow2/qcow2_chain.h"
 
@@ -109,13 +108,6 @@ static void request_check_nic(const struct migration_request *q, const struct ne
               memcmp(net->mac, nic->mac, sizeof(net->mac)) != 0))
         request_report(q->obstacles, "--net can't change the MAC address or queue count of net%u",
                        net->number);
-    char ports[NET_FORWARDS_SIZE];
-    net_forwards_without_login(nic ? nic->forwards : NULL, ports);
-    if (*ports && !net->forwards)
-        request_report(q->notes,
-                       "net%u will lose its published ports. To keep them, append ',%s' to its "
-                       "--net option",
-                       net->number, ports);
 }
 
 static void request_check_options(const struct migration_request *q)

@@ -124,6 +124,8 @@ static int ssh_receiver_trust_request(struct receiver *receiver, struct ssh_rece
     // The offer names files in the same words, so these configurations keep their text.
     int r = host_path_record_machine(&o->configs.requested, NULL, err);
     if (!r)
+        r = incoming_keep_ports(granted, &o->configs.requested, err);
+    if (!r)
         r = host_path_record_machine(&o->configs.next_start, NULL, err);
     return r ? r : host_path_resolve_machine(granted, NULL, err);
 }

@@ -41,7 +41,8 @@ ip netns exec "$net-2" nft 'table bridge seen { counter answers { }; chain out {
     arp operation reply arp saddr ip 10.5.0.1 arp saddr ether 02:00:00:00:00:02 counter name answers; }; }'
 gateway_has_answered() { ! ip netns exec "$net-2" nft list counter bridge seen answers | grep -q 'packets 0 '; }
 on 1 migrate web 2 >"$work/said" 2>&1
-check "a migration within the subnet needs no note" not grep note: "$work/said"
+check "a migration within the subnet keeps the address" not grep "will change from" "$work/said"
+check "but warns that the two networks are separate" grep "note: .*connections on net0 will hang" "$work/said"
 check "a gateway with another MAC address introduces itself" await gateway_has_answered
 check "and the link stays up" not log_has 2 "taking the link down"
 

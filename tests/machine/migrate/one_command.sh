@@ -139,8 +139,11 @@ says "with its kernel's command line" 0 "test=idle*" query b plugged .append
 says "with its card" 0 "disk0 disk2 net0" query b plugged '[.disks[].id, .nets[].id] | join(" ")'
 
 run served idle -p 8091:80 >/dev/null
-says "the plan warns if --net drops published ports" 0 "*will lose its published ports*,tcp=8091:80'*" move served b --net net0=lan --dry-run
-ferry kill served >/dev/null
+says "the plan warns if --net drops published ports" 0 "*will lose its published ports (tcp=8091:80)*" \
+    move served b --net net0=lan --dry-run
+require "a NIC gets another rule" move served b --net net0=user,allow=none
+says "and keeps its ports" 0 "tcp=8091:80" query b served '.nets[0].forward[]'
+on b ferry kill served >/dev/null
 
 # ---- a NIC of which the host has no record ----
 run old idle --net user >/dev/null
