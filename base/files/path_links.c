@@ -349,14 +349,25 @@ bool path_links_changed_since_shared(const char *resolved)
     return path_links_measure_shared(record, resolved, path_links_estimate_change(resolved)) != 0;
 }
 
+// Like path_links_measure_shared(), for the directories in which a guest may have placed this link.
+// A guest can move an older link by renaming a directory above it, which changes that directory.
+static size_t path_links_measure_exposed(const json_t *record, const char *location)
+{
+    char path[PATH_MAX];
+    size_t length = 0;
+    snprintf(path, sizeof(path), "%s", location);
+    for (; !length && path_links_is_below_shared(record, path); *strrchr(path, '/') = 0)
+        length = path_links_measure_shared(record, path, path_links_estimate_change(path));
+    return length;
+}
+
 static const char *path_links_find_escape(const json_t *links, const char *resolved)
 {
     json_auto_t *record = json_array_size(links) ? path_links_load() : NULL;
     for (size_t i = 0; json_object_get(record, "shared") && i < json_array_size(links); i++) {
         const json_t *link = json_array_get(links, i);
         const char *location = path_links_location(link);
-        const size_t length =
-            path_links_measure_shared(record, location, path_links_estimate_change(location));
+        const size_t length = path_links_measure_exposed(record, location);
         const bool stays_inside = strncmp(resolved, location, length) == 0 &&
                                   (resolved[length] == '/' || !resolved[length]);
         if (length && !stays_inside && !path_links_is_followed(record, link))

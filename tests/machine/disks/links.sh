@@ -30,6 +30,7 @@ ferry rm --force wide >/dev/null
 
 # ---- the folder of another machine ----
 ln -s ../real/data.img "$work/common/current.img" && ln -s ../real "$work/common/early"
+mkdir "$work/common/tools" && ln -s "$work/private" "$work/common/tools/latest"
 require "a machine uses a link" run reader idle --disk "$work/common/current.img,ro"
 require "another machine gets that link's folder" run sharer idle --share "$work/common"
 ends reader
@@ -46,6 +47,8 @@ truncate -s 1M "$work/common/inside.img" && ln -s inside.img "$work/common/lates
 check "a link within the folder works" run inside idle --disk "$work/common/latest.img"
 check "so does one that is older than the sharing" run early idle --disk "$work/common/early/data.img,ro"
 ends inside && ends early
+mv "$work/common/tools" "$work/common/results"
+says "unless the guest has moved its directory" 1 "*link in a shared folder*" ferry disk export own/disk0 "$work/common/results/latest/own.raw"
 mkdir "$work/alias"
 with_alias() { unshare --mount sh -c 'mount --bind "$0/common" "$0/alias" && exec "$@"' "$work" "$@"; }
 if with_alias true 2>/dev/null; then
