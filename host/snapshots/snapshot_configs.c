@@ -509,6 +509,16 @@ int snapshot_describe_next(struct machine_config *next, const struct machine_con
     return 0;
 }
 
+int snapshot_describe_persistent(struct machine_config *next, const struct machine_config *restored,
+                                 const struct snapshot_source *source, struct error *err)
+{
+    int r = machine_config_copy(next, restored, err);
+    if (!r && source->home.with_hardware)
+        r = describe_next_disks(next, restored, source, err);
+    machine_config_trim_boot(next);
+    return r;
+}
+
 // ---- the whole plan ----
 
 static void describe_note_shrinking(const struct restore_plan *plan,

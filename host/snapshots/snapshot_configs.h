@@ -29,6 +29,10 @@ int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_
 // the snapshot was taken. Adds a sentence to `notes` if that undoes later changes.
 int snapshot_describe_next(struct machine_config *next, const struct machine_config *continued,
                            const struct snapshot_source *source, json_t *notes, struct error *err);
+// The same for a machine that was restored without memory as `restored`. The result only differs
+// for libvirt clients, which expect the disks of the persistent definition.
+int snapshot_describe_persistent(struct machine_config *next, const struct machine_config *restored,
+                                 const struct snapshot_source *source, struct error *err);
 // Appends a copy of `disk` with this number and without a fixed PCI slot.
 int snapshot_describe_disk(struct machine_config *config, const struct disk_config *disk,
                            unsigned number, struct error *err);

@@ -585,7 +585,7 @@ static int restore_record_plan(struct snapshot_restore *restore,
         return r;
     r = restore->has_memory && !restore->home.config
             ? snapshot_describe_next(&next, planned, source, restore->notes, err)
-            : machine_config_copy(&next, planned, err);
+            : snapshot_describe_persistent(&next, planned, source, err);
     if (!r && json_object_set_new(restore->record, "description", machine_config_to_json(&next)))
         return error_set(err, ENOMEM, "out of memory");
     return r;

@@ -154,6 +154,7 @@ truncate -s 1M d configured && echo before 1<>d
 define brief idle >/dev/null
 require "a running domain gets a disk" virsh "start brief; attach-disk brief $work/d vdb"
 require "and another for its next start" virsh attach-disk brief "$work/configured" vdc --config
+virsh snapshot-create-as brief cold --memspec snapshot=no >/dev/null
 virsh snapshot-create-as brief plugged >/dev/null
 echo behind 1<>d
 check "a revert" virsh snapshot-revert brief plugged
@@ -163,6 +164,8 @@ virsh destroy brief >/dev/null
 says "the next start only has the configured disk" 0 "configured" order brief
 says "under its own name" 0 "*vdc*$work/configured" virsh -q domblklist brief
 check "the revert can be repeated" virsh "snapshot-revert brief plugged; destroy brief; snapshot-revert brief plugged; destroy brief"
+require "a revert to a snapshot without memory" virsh snapshot-revert brief cold
+says "restores the same persistent disks" 0 "configured" order brief
 mv d aside && echo precious >d
 says "another file there is no disk" 1 "*isn't the file*" virsh snapshot-revert brief plugged
 check "and stays as it is" grep -q precious d
