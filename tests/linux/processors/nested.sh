@@ -68,7 +68,8 @@ migrate_inside() {
 snapshot_inside() {
     local before
     before=$(count 'inside an inner guest' log)
-    for _ in $(seq 30); do
+    for attempt in $(seq 10 99); do
+        sleep "0.${attempt}3" # otherwise, each pause can hit the same phase of the outer guest's timer
         at $here ferry pause outer && at $here ferry snapshot outer "$work/snapshot" || return
         [ "$(count 'inside an inner guest' log)" = "$before" ] || return 0
         rm "$work/snapshot"
