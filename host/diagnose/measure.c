@@ -10,8 +10,10 @@
 #include "base/json_fields.h"
 #include "host/diagnose/why.h"
 #include "host/machines/machine_client.h"
+#include "host/machines/run_record.h"
 #include "host/machines/running_disks.h"
 #include "host/machines/running_machine.h"
+#include "host/networks/macvtap.h"
 #include "host/networks/network_check.h"
 
 // A machine that doesn't answer in this time is left out, unless it is the machine being examined.
@@ -121,6 +123,21 @@ static void why_add_previous_run(const struct runtime_dir *dir, const char *name
                                               "weight", 0.0, "text", text, "action", action));
 }
 
+// Adds a finding, as in network_check.h, for each macvtap whose parent interface is down.
+static void why_check_macvtaps(const struct runtime_dir *dir, const char *name, json_t *differences)
+{
+    auto_config struct machine_config running = {0};
+    run_record_describe_running(dir, name, &running);
+    for (const struct net_config *nic = running.nets; nic < running.nets + running.net_count; nic++)
+        if (nic->kind == NET_MACVTAP &&
+            macvtap_check(nic->interface, &(struct error){0}) == -ENETDOWN)
+            json_array_append_new(differences,
+                                  json_pack("{s:s, s:s, s:o, s:b}", "network", nic->interface,
+                                            "text", "the host's interface is down", "action",
+                                            json_sprintf("ip link set %s up", nic->interface),
+                                            "fault", true));
+}
+
 json_t *why_examine(const struct runtime_dir *dir, const char *name, uint64_t interval_ns,
                     struct error *err)
 {
@@ -134,6 +151,7 @@ json_t *why_examine(const struct runtime_dir *dir, const char *name, uint64_t in
     if (after && !is_glance) {
         json_t *differences = json_array();
         network_check_all(name, differences);
+        why_check_macvtaps(dir, name, differences);
         json_object_set_new(json_object_get(json_object_get(after, "machines"), name), "networks",
                             differences);
     }

@@ -40,6 +40,7 @@ invariant "and keeps the intact disks" await has_lost_disks 1
 require "which can be deleted" eval 'await replica_is db current h1 && rm "$work"/ssd1/*.lost-* && swaps h2 h1'
 
 truncate -s 8M "$work/ssd1/impostor" && mv "$work/ssd1/impostor" "$work/ssd1/$disk"
+invariant "the replica can't be turned off while it may be the only copy" not on 3 set db --replica off
 quiet on 3 kill db
 check "a disk that was replaced while it ran isn't replicated" await status_warns "'db'.*disk1 was replaced" 3
 invariant "so the replica still has its records" eval 'quiet on 3 start db --from-replica --yes && await found_records db 1'

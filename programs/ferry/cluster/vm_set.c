@@ -314,6 +314,9 @@ static int vm_set_apply(struct vm_change *change, struct error *err)
     int r = set_options_are_empty(&change->rest) ? 0 : vm_set_edit(change, &trial, err);
     if (!r)
         r = vm_set_check_disks(change, err);
+    // Turning the replica off or moving it deletes it.
+    if (!r && o->placement.replica && json_object_get(change->machine, "replica"))
+        r = vm_refuse_deleted_disks(&o->common, change->name, err);
     for (unsigned i = 0; i < o->edit_count && !r; i++)
         if (o->edits[i].size)
             r = vm_set_resize(change, &o->edits[i], true, err);

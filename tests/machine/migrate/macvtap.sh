@@ -17,6 +17,9 @@ says "with its own MAC address" 0 "*02:00:00:00:00:05*" hub ip neighbour show 10
 check "the host has no new interface" test "$(on a ip -brief link | wc -l)" = 2
 check "it restarts" at a ferry restart web --timeout 0
 check "and answers again" await answers
+on a ip link set eth0 down
+check "ferry why notices that the host's interface is down" eval 'at a ferry why web | grep "ip link set eth0 up"'
+on a ip link set eth0 up
 
 # A host delivers frames between its macvtaps by itself, so the arriving machine must not have the address yet.
 on b ip link add link eth0 name neighbour up type macvlan mode bridge
