@@ -343,14 +343,8 @@ static json_int_t path_links_estimate_change(const char *location)
     return st.stx_ctime.tv_sec * (json_int_t)NSEC_PER_SEC + st.stx_ctime.tv_nsec;
 }
 
-bool path_links_changed_since_shared(const char *resolved)
-{
-    json_auto_t *record = path_links_load();
-    return path_links_measure_shared(record, resolved, path_links_estimate_change(resolved)) != 0;
-}
-
-// Like path_links_measure_shared(), for the directories in which a guest may have placed this link.
-// A guest can move an older link by renaming a directory above it, which changes that directory.
+// Like path_links_measure_shared(), for the directories in which a guest may have placed this file.
+// A guest can move an older file by renaming a directory above it, which changes that directory.
 static size_t path_links_measure_exposed(const json_t *record, const char *location)
 {
     char path[PATH_MAX];
@@ -359,6 +353,12 @@ static size_t path_links_measure_exposed(const json_t *record, const char *locat
     for (; !length && path_links_is_below_shared(record, path); *strrchr(path, '/') = 0)
         length = path_links_measure_shared(record, path, path_links_estimate_change(path));
     return length;
+}
+
+bool path_links_changed_since_shared(const char *resolved)
+{
+    json_auto_t *record = path_links_load();
+    return path_links_measure_exposed(record, resolved) != 0;
 }
 
 static const char *path_links_find_escape(const json_t *links, const char *resolved)

@@ -43,7 +43,8 @@ size_t path_links_measure_anchor(const char *resolved);
 
 // Whether a resolved path lies in a directory to which guests or other hosts could ever write.
 bool path_links_was_shared(const char *resolved);
-// The same, unless the file is on a local file system, and hasn't changed since before that.
+// The same, unless the file is on a local file system, and neither it nor a subdirectory above it
+// has changed since it was shared.
 bool path_links_changed_since_shared(const char *resolved);
 // Whether all these links may stay in a stored path.
 bool path_links_are_stable(const json_t *links);

@@ -54,7 +54,11 @@ static int commit_resolve(const char *path, char result[APPLIANCE_PATH_SIZE], st
 static int commit_describe_kernel(const struct machine_config *config, struct appliance *machine,
                                   struct error *err)
 {
-    snprintf(machine->append, sizeof(machine->append), "%s", config->append);
+    if (strlen(config->append) >= sizeof(machine->append))
+        return error_set(err, E2BIG,
+                         "the kernel command line is too long for an image (maximum: %zu bytes)",
+                         sizeof(machine->append) - 1);
+    strcpy(machine->append, config->append);
     return commit_resolve(config->kernel, machine->files[APPLIANCE_KERNEL], err)
                ?: commit_resolve(config->initrd, machine->files[APPLIANCE_INITRD], err);
 }

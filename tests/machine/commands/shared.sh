@@ -6,7 +6,7 @@
 . tests/lib/guest_program.sh
 start_guest_programs
 mkdir "$work/private" && echo secret >"$work/private/key" && ln -s "$guest_home" "$work/own" && cd "$guest_home" || exit
-echo '{"kernel": "/no/kernel"}' >older
+echo '{"kernel": "/no/kernel"}' >older && mkdir retired && cp older retired
 once="ferry run $command_image --rm --share $guest_home:/root"
 is_untouched() { [ "$(ls -A "$work/private")" = key ] && [ "$(cat "$work/private/key")" = secret ]; }
 
@@ -34,6 +34,8 @@ says "a guest can't choose its next description" 2 "*guest*could edit it*" ferry
 echo {} >description
 says "nor can a guest that is gone" 2 "*guest*could edit it*" ferry run --config description
 says "but a file from before the sharing is read" 1 "*/no/kernel*" ferry run --config older
+mv retired current
+says "unless a guest has moved it" 2 "*guest*could edit it*" ferry run --config current/older
 says "libvirt's socket follows no link" 1 "*symbolic link in a shared folder*" timeout 20 ferry libvirt serve --socket dist/socket
 if [ "$(stat -c %W .)" != 0 ]; then
     mv "$guest_home" "$work/renamed"
