@@ -55,7 +55,9 @@ static int disk_growth_check_users(const char *runtime_dir, const struct disk_co
     for (size_t i = 0; i < inventory.machine_count && !r; i++) {
         const struct inventory_machine *machine = &inventory.machines[i];
         const struct inventory_disk *known = inventory_find_file(machine, disk->path);
-        if (!known || known->number < 0 || known->is_forgotten)
+        // If a machine that has left still reads the file, its lock prevents the change.
+        if (!known || known->number < 0 || known->is_forgotten ||
+            (known->read_only && machine->migration == SAVED_MIGRATED))
             continue;
         r = machine_location_require(runtime_dir, machine->name, NEED_CHANGE, err);
         if (r)

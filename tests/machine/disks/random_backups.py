@@ -201,7 +201,7 @@ class World(random_commands.World):
     @operation(6)
     def restore_disk(self, dice):
         backup = self.pick_backup(dice)
-        name, identity, contents = self.backups[backup]
+        _, identity, contents = self.backups[backup]
         machine = self.pick_machine(dice, lambda machine: machine.identity is identity and not machine.runs)
         then_id, described = dice.pick(set(machine.writable()) & set(contents)), self.described_disks(machine)
         then = json.loads(self.repository.restic("dump", "--no-lock", backup, "/machine.json"))["description"]["disks"]
@@ -212,7 +212,7 @@ class World(random_commands.World):
         disk, path, data = machine.saved[disk_id].disk, described[disk_id]["path"], contents[then_id]
         is_same = described[disk_id].get("uuid") == uuid
         before = {entry["path"] for entry in self.query(machine.host, "disk", "ls")}
-        self.ferry(machine.host, *self.repository.restore_command(name, backup), "--disk", then_id)
+        self.ferry(machine.host, *self.repository.restore_command(machine.name, backup), "--disk", then_id)
         if self.described_disks(machine)[disk_id]["path"] == path:
             if not is_same:
                 raise Wrong(f"the restore has overwritten {disk}, which is another disk")

@@ -3,6 +3,7 @@
 # test[virsh]: check kvm namespaces -- --replay run:3,clone:1,stop:1,stop:2,virsh_disk:1,virsh_disk:2,virsh_disk:3,disk_move:1,start:1,start:2,migrate_by_virsh:1
 # test[virsh-overlay]: check kvm namespaces -- --replay run:1,clone:1,stop:1,stop:2,virsh_disk:3,start:1,start:2
 # test[rename]: check kvm namespaces -- --replay run:1,write:1,snapshot:1,write:2,stop:1,rename:1,start:1,snapshot:2,restore:1,clone:1
+# test[reader-left]: check kvm namespaces -- --replay run:1320763,stop:5916950,add_disk:16200464,run:11696623,migrate_by_virsh:5380044,rename:5658609,resize:5063211
 # test[deleted]: check kvm namespaces -- --replay run:2,write:1,snapshot:1,delete_running_disk:1,start:1,snapshot:2,restore:1
 # test[other-file]: check kvm namespaces -- --replay run:2,write:1,snapshot:1,stop:1,restore_over_another_file:1,restore:1
 # test[backing]: check kvm namespaces -- --qcow2 100 --replay run:3,write:1,snapshot:1,stop:1,change_backing:1,disk_move:1,rename:1,change_backing:2,restore:1,start:1
