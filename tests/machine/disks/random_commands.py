@@ -3,6 +3,7 @@
 # test[virsh]: check kvm namespaces -- --replay run:3,clone:1,stop:1,stop:2,virsh_disk:1,virsh_disk:2,virsh_disk:3,disk_move:1,start:1,start:2,migrate_by_virsh:1
 # test[virsh-overlay]: check kvm namespaces -- --replay run:1,clone:1,stop:1,stop:2,virsh_disk:3,start:1,start:2
 # test[rename]: check kvm namespaces -- --replay run:1,write:1,snapshot:1,write:2,stop:1,rename:1,start:1,snapshot:2,restore:1,clone:1
+# test[virsh-live-only]: check kvm namespaces -- --replay run:3776457,add_disk:4358948,migrate_by_virsh:16290235,stop:1
 # test[reader-left]: check kvm namespaces -- --replay run:1320763,stop:5916950,add_disk:16200464,run:11696623,migrate_by_virsh:5380044,rename:5658609,resize:5063211
 # test[deleted]: check kvm namespaces -- --replay run:2,write:1,snapshot:1,delete_running_disk:1,start:1,snapshot:2,restore:1
 # test[other-file]: check kvm namespaces -- --replay run:2,write:1,snapshot:1,stop:1,restore_over_another_file:1,restore:1
@@ -612,9 +613,14 @@ class World(SnapshotOperations, CloneOperations, PlaceOperations):
 
     @operation(5)
     def migrate_by_virsh(self, dice):
-        self.migrate_with(self.virsh_migrate, dice, self.pick_machine(dice, lambda machine: machine.runs))
+        machine = self.pick_machine(dice, lambda machine: machine.runs)
+        live_only = [key for key, attachment in machine.disks.items() if attachment.read_only and attachment not in machine.saved.values()]
+        if arrived := self.migrate_with(self.virsh_migrate, dice, machine):
+            for key in live_only:  # as in libvirt, the persistent definition doesn't gain them
+                del arrived.saved[key]
 
     def migrate_with(self, command, dice, machine):
+        """Returns the machine on its new host, or None if ferry has refused."""
         target = self.pick_host(dice)
         if target is machine.host:
             target = self.hosts[target is self.hosts[0]]
@@ -626,7 +632,7 @@ class World(SnapshotOperations, CloneOperations, PlaceOperations):
             self.note(machine.host, f"the guest of {machine.name} keeps writing to {busy}")
             machine.guest.begin_churn(busy)
         if not command(machine, target, obstacles):
-            return
+            return None
         left = machine.disks.get(busy)
         self.migrated(machine, there)
         if busy:
@@ -634,6 +640,7 @@ class World(SnapshotOperations, CloneOperations, PlaceOperations):
         if busy and isinstance(left.disk, UserFile):  # only the file knows when the guest stopped writing to it
             machine.host.sync()
             left.disk.data[:] = self.read_file(machine.host, left.disk)
+        return there
 
     def reboot_host(self, host):
         self.note(host, "lose power, and boot")
