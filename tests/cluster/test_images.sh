@@ -85,9 +85,8 @@ image_import 3 "$work/newer" trusted
 await holders_are trusted h3
 check "a host refuses a name that has gone to a newer image" refuses "the cluster has the newer" spread trusted
 on 1 image rm trusted --cluster >/dev/null
-check "removing the newer image doesn't give the name back to the older one" await eval '
-    on 1 image ls --cluster --format json | jq -e "all(.name != \"trusted\")"'
-on 1 image rm "$(basename "$(image_path 1 "$work/trusted")")" --cluster >/dev/null
+await holders_are trusted "h1 h2"
+on 1 image rm trusted --cluster >/dev/null
 
 image_make "$work/first" 1
 echo '{"provider": "libvirt", "disks": [{"path": "first"}, {"path": "first"}]}' >"$work/metadata.json"

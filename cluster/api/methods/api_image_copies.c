@@ -448,30 +448,6 @@ static void api_image_list_hosts(const json_t *image, json_t *hosts)
     }
 }
 
-// Takes the name of `removed` away from the older images that had it, which would otherwise get it
-// back.
-static int api_image_retire_name(struct api_call *call, const json_t *removed)
-{
-    const char *name = json_field_text(removed, "name");
-    json_auto_t *images = NULL;
-    const json_t *image;
-    size_t i;
-    int r = *name ? api_image_read_copies(call, &images) : 0;
-    json_array_foreach (images, i, image) {
-        const char *digest = json_field_text(image, "digest");
-        struct record record;
-        if (r || *json_field_text(image, "name") ||
-            strcmp(json_field_text(json_object_get(image, "version"), "name"), name) != 0)
-            continue;
-        r = record_client_get(&call->records, RECORD_IMAGE, digest, &record, &call->err);
-        record.value.image.name[0] = 0;
-        if (!r && record.value.image.mod)
-            r = image_records_write(&call->records, RECORD_IMAGE, digest, NULL, &record.value,
-                                    record.value.image.mod, &call->err);
-    }
-    return r;
-}
-
 int api_image_remove(struct api_call *call)
 {
     json_auto_t *image = api_image_find(call), *all = json_array(), *hosts = json_array();
@@ -487,7 +463,6 @@ int api_image_remove(struct api_call *call)
             return error_refuse(&call->err, "not-found", ENOENT, "image not found on host '%s'",
                                 json_string_value(host));
     }
-    r = api_image_retire_name(call, image);
     const char *id = json_string_value(json_object_get(image, "checksum_id"));
     // A job to fetch the image may be keyed by its published checksum.
     bool has_id = id[0] && strcmp(id, digest) != 0;
