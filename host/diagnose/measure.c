@@ -131,11 +131,11 @@ static void why_check_macvtaps(const struct runtime_dir *dir, const char *name, 
     for (const struct net_config *nic = running.nets; nic < running.nets + running.net_count; nic++)
         if (nic->kind == NET_MACVTAP &&
             macvtap_check(nic->interface, &(struct error){0}) == -ENETDOWN)
-            json_array_append_new(differences,
-                                  json_pack("{s:s, s:s, s:o, s:b}", "network", nic->interface,
-                                            "text", "the host's interface is down", "action",
-                                            json_sprintf("ip link set %s up", nic->interface),
-                                            "fault", true));
+            json_array_append_new(
+                differences,
+                json_pack("{s:s, s:s, s:o, s:b}", "network", nic->interface, "text",
+                          "the macvtap's parent interface is down", "action",
+                          json_sprintf("ip link set %s up", nic->interface), "fault", true));
 }
 
 json_t *why_examine(const struct runtime_dir *dir, const char *name, uint64_t interval_ns,

@@ -407,7 +407,7 @@ int image_store_find_version(const struct image_store *store, const char *refere
     if (*image.machine && image_store_has_parts(store, image.name))
         return error_set(
             err, ENOTSUP,
-            "a cluster image can only contain one disk, but imported machine '%s' also has other "
+            "a cluster image can only contain one disk, but '%s' also has other "
             "files (extra disks, a kernel or UEFI variables). Run it outside the cluster with "
             "`ferry run %s`, or use image %.12s (boot disk only)",
             image.name, image.name, image.digest);

@@ -409,7 +409,7 @@ int incoming_keep_ports(struct machine_config *granted, const struct machine_con
         struct net_config *net = &granted->nets[i];
         if (incoming_lacks_ports(net, source, ports) &&
             (net->kind == NET_USER ||
-             (net->kind == NET_NAMED && network_can_publish(net->interface))))
+             (net->kind == NET_NAMED && network_can_publish(net->interface, &net->rules))))
             r = machine_config_set_text(&net->forwards, ports, err);
     }
     return r;

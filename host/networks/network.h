@@ -80,8 +80,8 @@ int network_create(struct network *network, struct error *err);
 int network_define(struct network *network, bool replaces, struct error *err);
 // Reads the saved description. Needs no privileges.
 int network_read(struct network *network, const char *name, struct error *err);
-// Whether any NIC on this network can have published ports, even without a fixed address.
-bool network_can_publish(const char *name);
+// Whether a NIC with these rules can have published ports on this network.
+bool network_can_publish(const char *name, const struct nic_rules *rules);
 // Writes the network's whole state anew, and connects its machines again.
 int network_up(const char *name, struct error *err);
 // Repairs what differs in each network that is up. Returns the first error, but continues after it.

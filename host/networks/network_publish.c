@@ -120,11 +120,11 @@ static bool network_publishes(const struct network *network)
     return network_may_route(network) && network->filters;
 }
 
-bool network_can_publish(const char *name)
+bool network_can_publish(const char *name, const struct nic_rules *rules)
 {
     struct network network;
     return network_read(&network, name, &(struct error){0}) == 0 && network_publishes(&network) &&
-           network.dhcp;
+           (network.dhcp || rules->address);
 }
 
 int network_publish_check(const struct network *network, const struct network_nic *nic,

@@ -164,7 +164,7 @@ static int restart_in_cluster(const char *name, void *opaque, struct error *err)
 }
 
 static const struct option_spec options[] = {
-    VM_OPTIONS_NO_WAIT,
+    OPTIONS_START_NO_WAIT,
     OPTION_STOP_TIMEOUT,
     OPTION_NO_COMMAND(struct vm_options, no_command),
     OPTION_USE_SPARE(struct vm_options, use_spare_capacity),

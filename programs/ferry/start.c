@@ -3,6 +3,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_scope.h"
 #include "host/machines/machine_spawn.h"
@@ -20,6 +21,8 @@
 #include "programs/ferry/start.h"
 #include "programs/ferry/start_at_boot.h"
 #include "programs/ferry/text/output.h"
+
+#define SHARES_WAIT_NS (120 * NSEC_PER_SEC)
 
 struct start_options {
     struct vm_options vm;
@@ -48,7 +51,7 @@ static const struct option_spec options[] = {
     OPTION_USE_SPARE(struct start_options, vm.use_spare_capacity),
     OPTION_MEMORY_MARGIN(.scope = OPTION_HERE),
     OPTION_SANDBOX(struct start_options, sandbox, .scope = OPTION_HERE),
-    VM_OPTIONS_NO_WAIT,
+    OPTIONS_START_NO_WAIT,
     VM_OPTION_TIMEOUT,
     OPTIONS_COMMON,
     {0},
@@ -139,21 +142,24 @@ void start_mount_added_shares(const struct vm_options *o, const char *name)
     struct error err = {0};
     saved_machine_read(runtime_dir, name, &config, &(struct error){0});
     // A saved command mounts the folders itself before it runs.
-    if (!config.guest_program || !start_has_added_share(&config) ||
+    if (o->no_wait || !config.guest_program || !start_has_added_share(&config) ||
         (!o->no_command && saved_command_exists(runtime_dir, name)) ||
         runtime_dir_open(&dir, runtime_dir, NULL) != 0)
         return;
     if (guest_access_open(&access, &o->common, name, &err) ||
         guest_boot_await(access.client, &dir, name, config.kernel ? START_KERNEL : START_FIRMWARE,
-                         &err))
-        fprintf(stderr, "warning: '%s' started, but its shared folders may not be mounted: %s\n",
-                name, err.message);
+                         SHARES_WAIT_NS, &err))
+        fprintf(stderr,
+                "warning: '%s' started, but its shared folders may not be mounted: %s. To retry, "
+                "run: ferry wait --ready %s\n",
+                name, err.message, name);
     guest_access_close(&access);
     runtime_dir_close(&dir);
 }
 
+// Adds the name to `started` if the machine now boots in the background.
 static int start_one(const struct start_options *o, const char *name,
-                     const struct subcommand *command)
+                     const struct subcommand *command, json_t *started)
 {
     struct error err = {0};
     if (!o->attach && !o->force && start_finds_guest(o->vm.common.runtime_dir, name)) {
@@ -166,7 +172,7 @@ static int start_one(const struct start_options *o, const char *name,
     if (err.code)
         command_fail(command, &err);
     else if (!o->attach && status == STATUS_OK)
-        start_mount_added_shares(&o->vm, name);
+        json_array_append_new(started, json_string(name));
     return status;
 }
 
@@ -219,16 +225,19 @@ static int cli_start(const struct subcommand *command, void *values, struct erro
                              err);
     if (o->attach && names[1])
         return options_usage_error(command, "cannot attach to multiple machines");
+    json_auto_t *started = json_array();
     for (; *names; names++) {
         *err = (struct error){0};
         int r = machine_access_find(command, &o->vm.common, *names,
                                     o->force ? NEED_NO_MIGRATION : NEED_START, err);
         if (!r)
             r = o->vm.common.in_cluster ? start_in_cluster(o, *names, err)
-                                        : start_one(o, *names, command);
+                                        : start_one(o, *names, command, started);
         r = r < 0 ? command_fail(command, err) : r;
         status = r ? r : status;
     }
+    for (size_t i = 0; i < json_array_size(started); i++)
+        start_mount_added_shares(&o->vm, json_string_value(json_array_get(started, i)));
     return status;
 }
 

@@ -8,6 +8,12 @@
     FLAG_OPTION("no-command", type, member, "Skip the command saved by `ferry run --detach`",      \
                 .scope = OPTION_HERE)
 
+#define OPTIONS_START_NO_WAIT                                                                      \
+    FLAG_OPTION("no-wait", struct vm_options, no_wait,                                             \
+                "Don't wait for the cluster to carry out the request, or for the guest to mount "  \
+                "added shared folders"),                                                           \
+        FLAG_OPTION("wait", struct vm_options, wait, NULL, .letter = 'w', .excludes = "no-wait")
+
 // Starts the machine in the background, and prints its name. Returns 0 or -errno with a message.
 int start_machine(const struct common_options *common, const char *name, bool no_command,
                   struct error *err);

@@ -25,10 +25,8 @@ ferry set web --share "inner:/srv/it's (\$new" >/dev/null 2>&1
 says "it starts again without a warning" 0 web ferry start web
 says "and has mounted the new folder" 0 inner ferry exec web cat "/srv/it's (\$new/name"
 ferry kill web >/dev/null
-ferry set web --restart always >/dev/null 2>&1
-require "it starts with the host" ferry start --at-boot
+require "it starts without waiting" ferry start web --no-wait
 check "and mounts that folder without the host's help" await ferry exec web test -e "/srv/it's (\$new/name"
-ferry set web --restart no >/dev/null
 check "cp waits for ferry-guest, which needs no login as root" ferry cp inner/name root@web:/etc/name
 says "a folder that was removed is no error" 0 "web: ready" ferry wait --ready web
 says "and the login works again" 0 "*anna" ferry ssh web id -un

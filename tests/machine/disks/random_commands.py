@@ -573,6 +573,8 @@ class World(SnapshotOperations, CloneOperations, PlaceOperations):
             return {"must_refuse": "the copies of a disk have diverged"}
         if any(self.others_with(file, old) for file in files):
             return {"may_refuse": "another machine has the file that the disk returns to"}
+        if reason := self.obstacles(old, [attachment for attachment in old.saved.values() if attachment.read_only])["may_refuse"]:
+            return {"may_refuse": reason}
         return {} if machine.runs else self.obstacles(machine, machine.saved.values())
 
     def migrated(self, machine, arrived):

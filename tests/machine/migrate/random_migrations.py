@@ -561,6 +561,8 @@ class World(Hosts):
         status, _, _ = self.attempt(host, "start --at-boot")
         expect(status == 0 or copy.location == IN_DOUBT, f"ferry start --at-boot fails on {host}")
         copy.has_process = False
+        if self.is_temporary and copy.location == MIGRATED:  # the host crashed before it removed the old copy
+            self.copies[host] = Copy()
         if copy.location != HERE:
             return
         if copy.is_stopped_by_user is None:
