@@ -56,7 +56,7 @@ class Machine:
         self.name, self.host, self.identity = name, host, identity or object()
         self.saved, self.live = {}, None  # {ID: Attachment}, for the next start and while it runs
         self.snapshots, self.detached, self.has_left = {}, [], False
-        self.has_migrated = self.has_doubtful_copies = False
+        self.has_migrated = self.has_doubtful_copies = self.was_unpacked = False
         self.slots = []  # [(Attachment, its PCI slot)], as far as a guest has seen them
         self.given_up = set()  # lineages of files that were edited while it didn't have them, and so count as other disks
         self.images = set()  # of all disks that it has had on this host

@@ -445,6 +445,8 @@ class SnapshotOperations(MachineOperations):
             raise Inapplicable
         disks = {key: disk for key, (disk, read_only) in machine.saved.items() if not read_only and key in snapshot.contents}
         disk = disks[dice.pick(key for key, disk in disks.items() if not getattr(disk, "links", ()))]
+        if machine.was_unpacked and not isinstance(disk, UserFile):  # all files in its directory are copies now
+            raise Inapplicable
         path = machine.host.outside(disk.path)
         self.note(machine.host, f"put a copy in the place of {disk.path} during the next command")
         hidden = path.rename(f"{path}.hidden")
@@ -697,6 +699,8 @@ class World(SnapshotOperations, CloneOperations, PlaceOperations):
         old, new = host.data, host.home / dice.choice(["data", "moved"])
         if old == new or dice.chance(0.5):
             command = f"tar -C {old} -cSf {old}.tar . && rm -rf {old} && mkdir -m 700 {new} && tar -C {new} -xf {old}.tar && rm {old}.tar"
+            for machine in self.machines_of(host):
+                machine.was_unpacked = True
         else:
             command = f"mv {old} {new}"
         self.note(host, command)
