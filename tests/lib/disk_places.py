@@ -78,8 +78,6 @@ class PlaceOperations:
 
     def virsh_migrate(self, machine, target, obstacles):
         """Returns whether the machine has migrated."""
-        if any(disk not in (live.disk for live in machine.live.values()) for disk, _ in machine.saved.values()):
-            obstacles = {"must_refuse": "a disk is only in the persistent definition"}
         with libvirt_server(machine.host) as source_uri, libvirt_server(target) as target_uri:
             return self.ferry(machine.host, "migrate", "--live", machine.name, target_uri, "tcp://127.0.0.1",
                               "--listen-address", "127.0.0.1", program=("virsh", "-c", source_uri), **obstacles)

@@ -619,18 +619,20 @@ class World(SnapshotOperations, CloneOperations, PlaceOperations):
     def migrate_by_virsh(self, dice):
         machine = self.pick_machine(dice, lambda machine: machine.runs)
         live_only = [key for key, attachment in machine.disks.items() if attachment.read_only and attachment not in machine.saved.values()]
-        if arrived := self.migrate_with(self.virsh_migrate, dice, machine):
+        attached = [disk for disk, _ in machine.live.values()]
+        drops_disk = any(not read_only and disk not in attached for disk, read_only in machine.saved.values())
+        if arrived := self.migrate_with(self.virsh_migrate, dice, machine, drops_disk and "a disk is only in the persistent definition"):
             for key in live_only:  # as in libvirt, the persistent definition doesn't gain them
                 del arrived.saved[key]
 
-    def migrate_with(self, command, dice, machine):
+    def migrate_with(self, command, dice, machine, must_refuse=None):
         """Returns the machine on its new host, or None if ferry has refused."""
         target = self.pick_host(dice)
         if target is machine.host:
             target = self.hosts[target is self.hosts[0]]
         there = next((old for old in self.machines_of(target) if old.name == machine.name),
                      Machine(machine.name, target, machine.identity))
-        obstacles = self.migration_obstacles(machine, there)
+        obstacles = {"must_refuse": must_refuse} if must_refuse else self.migration_obstacles(machine, there)
         busy = dice.chance(0.5) and machine.runs and not obstacles and dice.pick(machine.writable() or [None])
         if busy:
             self.note(machine.host, f"the guest of {machine.name} keeps writing to {busy}")
