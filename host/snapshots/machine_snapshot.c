@@ -36,10 +36,11 @@ static int machine_snapshot_copy(const struct machine_snapshot *request,
         r = client
                 ? snapshot_copy_running(&copy, client, !request->disks_only, request->freeze, err)
                 : snapshot_copy_stopped(&copy, err);
-    r = snapshot_copy_end(&copy, r, err);
+    // A restore relies on this record, so it must exist before the snapshot does.
     if (!r && (!client || running_disks_check_same_files(request->dir, request->machine,
                                                          &configs.now, NULL) == 0))
         saved_machine_note_files(request->runtime_dir, request->machine);
+    r = snapshot_copy_end(&copy, r, err);
     if (!r && *configs.note && request->note)
         request->note(configs.note);
     return r;

@@ -396,4 +396,11 @@ check "which stays" cmp "$work/foreign.img" "$work/taken.img"
 mv "$work/aside.img" "$work/taken.img"
 check "the disk itself goes" at b ferry rm moved --yes
 check "with its file" [ ! -e "$work/taken.img" ]
+
+# ---- a first snapshot that is interrupted just after it's complete ----
+require "a machine has its own disk" at a ferry run blank --name sudden --kernel "$GUEST" --append test=idle --memory 32M --net none --detach --no-wait
+require "its snapshot dies" eval '! FERRY_FAILURE_POINT=snapshot-named:kill PATH=$DEFECTS:$PATH at a ferry snapshot sudden first'
+at a ferry kill sudden >/dev/null
+mv "$a/sudden/disk" "$work/aside" && cp "$work/aside" "$a/sudden/disk"
+says "a restore still recognizes another file" 1 "*isn't the file originally attached*" at a ferry restore sudden first --yes --disks-only
 finish
