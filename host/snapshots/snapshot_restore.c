@@ -580,12 +580,11 @@ static int restore_record_plan(struct snapshot_restore *restore,
                                const struct machine_config *planned, struct error *err)
 {
     auto_config struct machine_config next = {0};
-    int r = machine_config_copy(&restore->continued, planned, err);
-    if (r)
-        return r;
-    r = restore->has_memory && !restore->home.config
-            ? snapshot_describe_next(&next, planned, source, restore->notes, err)
-            : snapshot_describe_persistent(&next, planned, source, err);
+    int r = restore->has_memory && !restore->home.config
+                ? snapshot_describe_next(&next, planned, source, restore->notes, err)
+                : snapshot_describe_persistent(&next, planned, source, err);
+    if (!r)
+        r = machine_config_copy(&restore->continued, restore->has_memory ? planned : &next, err);
     if (!r && json_object_set_new(restore->record, "description", machine_config_to_json(&next)))
         return error_set(err, ENOMEM, "out of memory");
     return r;

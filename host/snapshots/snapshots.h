@@ -113,7 +113,7 @@ struct snapshot_restore {
     struct snapshot_home home;
     int snapshots;  // the directory of all snapshots, locked
     json_t *record; // the marker: the "files" to replace, and the machine's next "description"
-    struct machine_config continued; // with `has_memory`: the configuration that the memory needs
+    struct machine_config continued; // the configuration that the guest resumes or boots with
     struct machine_config before; // the configuration that was current when the restore was planned
     json_t *notes;                // messages for the user about added and removed disks
     int *claims;                  // the machine's files, locked; 0 or below: none

@@ -164,6 +164,11 @@ virsh destroy brief >/dev/null
 says "the next start only has the configured disk" 0 "configured" order brief
 says "under its own name" 0 "*vdc*$work/configured" virsh -q domblklist brief
 check "the revert can be repeated" virsh "snapshot-revert brief plugged; destroy brief; snapshot-revert brief plugged; destroy brief"
+require "the domain runs again" virsh snapshot-revert brief plugged
+mv configured aside
+check "a revert fails if a persistent disk is missing" not virsh snapshot-revert brief cold --running
+says "and leaves the domain running" 0 "running*" virsh domstate brief
+mv aside configured
 require "a revert to a snapshot without memory" virsh snapshot-revert brief cold
 says "restores the same persistent disks" 0 "configured" order brief
 mv d aside && echo precious >d
