@@ -352,15 +352,6 @@ static const char *preview_format_addressing(const struct net_addressing *addres
     return out;
 }
 
-// Whether the NIC's network only exists on this host, even if another host has one like it.
-static bool preview_is_host_only(const struct net_config *net)
-{
-    struct network network;
-    return net->kind == NET_NAMED &&
-           network_read(&network, net->interface, &(struct error){0}) == 0 && network.own_bridge &&
-           !network.vxlan;
-}
-
 // The machine's process makes the same comparison when it arrives (vmm/machine_renewal.c).
 static void preview_note_addresses(const struct preview *p)
 {
@@ -380,7 +371,7 @@ static void preview_note_addresses(const struct preview *p)
                     "static address or ignores link changes, update its address manually",
                     config->nets[i].number, preview_format_addressing(&former, texts[0]),
                     preview_format_addressing(&present, texts[1])));
-        else if (preview_is_host_only(&config->nets[i]))
+        else if (config->nets[i].kind == NET_NAMED && present.kind == NET_ADDRESSING_PRIVATE)
             json_array_append_new(
                 p->notes,
                 json_sprintf(

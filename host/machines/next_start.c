@@ -68,10 +68,14 @@ static int next_start_merge_nic(struct net_config *next, const struct net_config
     rules.address = old->address != new->address ? new->address : next->rules.address;
     rules.is_router = old->is_router != new->is_router ? new->is_router : next->rules.is_router;
     next->rules = rules;
-    // A NIC that the migration has connected to something else stays so.
-    const bool follows =
-        net_config_same_connection(next, now) && !net_config_same_connection(now, later);
-    return follows ? net_config_reconnect(next, later, err) : 0;
+    if (net_config_same_connection(next, now) && !net_config_same_connection(now, later))
+        return net_config_reconnect(next, later, err);
+    // A NIC that the migration moved remains on its new network. If it kept its published ports,
+    // pending changes to them still apply.
+    const bool kept_ports = next->forwards && net_config_same_ports(next, now);
+    return kept_ports && !net_config_same_ports(now, later)
+               ? net_config_take_ports(next, later, err)
+               : 0;
 }
 
 static int next_start_merge_nics(struct machine_config *next, const struct machine_config *arrived,

@@ -31,11 +31,16 @@ static bool nic_same_lists(const char *a, const char *b)
     return port_forwards_cover(a, b) && port_forwards_cover(b, a);
 }
 
+bool net_config_same_ports(const struct net_config *a, const struct net_config *b)
+{
+    return nic_same_lists(a->forwards, b->forwards);
+}
+
 bool net_config_same_connection(const struct net_config *a, const struct net_config *b)
 {
     return a->kind == b->kind && a->listens == b->listens && a->queues == b->queues &&
-           strcmp(a->interface ?: "", b->interface ?: "") == 0 &&
-           nic_same_lists(a->forwards, b->forwards) && nic_same_lists(a->allow, b->allow);
+           strcmp(a->interface ?: "", b->interface ?: "") == 0 && net_config_same_ports(a, b) &&
+           nic_same_lists(a->allow, b->allow);
 }
 
 // Appends those entries of `forwards` that are for `ferry ssh`, or all others.
@@ -55,6 +60,14 @@ void net_forwards_without_login(const char *forwards, char out[NET_FORWARDS_SIZE
 {
     *out = 0;
     nic_copy_forwards(forwards, false, out);
+}
+
+int net_config_take_ports(struct net_config *net, const struct net_config *like, struct error *err)
+{
+    char forwards[NET_FORWARDS_SIZE] = "";
+    nic_copy_forwards(net->forwards, true, forwards);
+    nic_copy_forwards(like->forwards, false, forwards);
+    return machine_config_set_text(&net->forwards, *forwards ? forwards : NULL, err);
 }
 
 int net_config_reconnect(struct net_config *net, const struct net_config *like, struct error *err)

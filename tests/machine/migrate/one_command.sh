@@ -138,11 +138,14 @@ check "it starts again on the target" on b sh -ec 'ferry kill plugged; ferry sta
 says "with its kernel's command line" 0 "test=idle*" query b plugged .append
 says "with its card" 0 "disk0 disk2 net0" query b plugged '[.disks[].id, .nets[].id] | join(" ")'
 
-run served idle -p 8091:80 >/dev/null
-says "the plan warns if --net drops published ports" 0 "*will lose its published ports (tcp=8091:80)*" \
+run served idle -p 8091:80 -p 8092:81 >/dev/null
+says "the plan warns if --net drops published ports" 0 "*will lose its published ports (tcp=8091:80,*" \
     move served b --net net0=lan --dry-run
+require "a port is unpublished for the next start" ferry set served --unpublish 8092
 require "a NIC gets another rule" move served b --net net0=user,allow=none
-says "and keeps its ports" 0 "tcp=8091:80" query b served '.nets[0].forward[]'
+says "and keeps its ports" 0 "tcp=8091:80" query b served '.nets[0].forward[0]'
+require "it restarts" on b ferry restart served --timeout 0
+says "without the unpublished port" 0 "tcp=8091:80" query b served '.nets[0].forward[]'
 on b ferry kill served >/dev/null
 
 # ---- a NIC of which the host has no record ----
