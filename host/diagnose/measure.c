@@ -13,7 +13,7 @@
 #include "host/machines/run_record.h"
 #include "host/machines/running_disks.h"
 #include "host/machines/running_machine.h"
-#include "host/networks/macvtap.h"
+#include "host/networks/host_links.h"
 #include "host/networks/network_check.h"
 
 // A machine that doesn't answer in this time is left out, unless it is the machine being examined.
@@ -123,19 +123,29 @@ static void why_add_previous_run(const struct runtime_dir *dir, const char *name
                                               "weight", 0.0, "text", text, "action", action));
 }
 
-// Adds a finding, as in network_check.h, for each macvtap whose parent interface is down.
+// Adds a finding, as in network_check.h, for each macvtap whose parent interface has no link.
 static void why_check_macvtaps(const struct runtime_dir *dir, const char *name, json_t *differences)
 {
     auto_config struct machine_config running = {0};
     run_record_describe_running(dir, name, &running);
-    for (const struct net_config *nic = running.nets; nic < running.nets + running.net_count; nic++)
-        if (nic->kind == NET_MACVTAP &&
-            macvtap_check(nic->interface, &(struct error){0}) == -ENETDOWN)
-            json_array_append_new(
-                differences,
-                json_pack("{s:s, s:s, s:o, s:b}", "network", nic->interface, "text",
-                          "the macvtap's parent interface is down", "action",
-                          json_sprintf("ip link set %s up", nic->interface), "fault", true));
+    for (const struct net_config *nic = running.nets; nic < running.nets + running.net_count;
+         nic++) {
+        auto_host_links struct host_links host = {0};
+        if (nic->kind != NET_MACVTAP || host_links_read(&host, &(struct error){0}))
+            continue;
+        const struct host_link *link = host_links_find(&host, nic->interface);
+        if (!link || link->has_carrier)
+            continue;
+        json_array_append_new(
+            differences, json_pack("{s:o, s:s, s:o, s:b}", "network",
+                                   json_sprintf("macvtap=%s", link->name), "text",
+                                   link->is_up ? "the host's interface has no carrier"
+                                               : "the host's interface is down",
+                                   "action",
+                                   link->is_up ? json_string("check the cable and the switch port")
+                                               : json_sprintf("ip link set %s up", link->name),
+                                   "fault", true));
+    }
 }
 
 json_t *why_examine(const struct runtime_dir *dir, const char *name, uint64_t interval_ns,

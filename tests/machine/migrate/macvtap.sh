@@ -20,6 +20,9 @@ check "and answers again" await answers
 on a ip link set eth0 down
 check "ferry why notices that the host's interface is down" eval 'at a ferry why web | grep "ip link set eth0 up"'
 on a ip link set eth0 up
+hub ip link set dev ma down
+check "or unplugged" await eval 'at a ferry why web | grep "eth0.*no carrier"'
+hub ip link set dev ma up
 
 # A host delivers frames between its macvtaps by itself, so the arriving machine must not have the address yet.
 on b ip link add link eth0 name neighbour up type macvlan mode bridge
