@@ -131,7 +131,7 @@ class World:
 
     def forget_damaged(self, done):
         """Follows ferry's advice, which must only name backups that are damaged."""
-        advice = re.search(r"run: restic forget ([0-9a-f ]+)", done.stderr)
+        advice = re.search(r"corrupt backups.* run: restic forget ([0-9a-f ]+)", done.stderr)
         if advice and not set(advice[1].split()) <= {backup[:8] for backup in self.damaged}:
             raise Wrong(f"an intact backup is called damaged\n{done.stderr}")
         if advice:

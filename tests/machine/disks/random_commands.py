@@ -57,7 +57,7 @@ class MachineOperations(Qcow2Operations, Hosts):
     def __init__(self, options):
         super().__init__(options)
         self.qcow2_percent = options.qcow2
-        self.qcow2_lineages = set()
+        self.qcow2_lineages, self.recreated_lineages = set(), set()
         self.rescued = set()  # disks whose file the user has replaced
 
     def pick_host(self, dice):
@@ -370,6 +370,7 @@ class SnapshotOperations(MachineOperations):
                 if not disk and disk_id in snapshot.contents:  # a removed disk comes back in a new file
                     disk = Disk(b"", snapshot.disks[disk_id].disk.image, snapshot.disks[disk_id].disk.lineage)
                     machine.has_doubtful_copies = True
+                    self.recreated_lineages.add(disk.lineage)
                 elif not disk and read_only and snapshot.has_memory and disk_id in snapshot.disks:
                     former = snapshot.disks[disk_id].disk  # it was removed on another host, and this one still has a copy
                     disk = Disk(former.data, former.image, former.lineage)
@@ -446,6 +447,8 @@ class SnapshotOperations(MachineOperations):
         disks = {key: disk for key, (disk, read_only) in machine.saved.items() if not read_only and key in snapshot.contents}
         disk = disks[dice.pick(key for key, disk in disks.items() if not getattr(disk, "links", ()))]
         if machine.was_unpacked and not isinstance(disk, UserFile):  # all files in its directory are copies now
+            raise Inapplicable
+        if disk.lineage in self.recreated_lineages:  # it has a new identity, so ferry restores to yet another file
             raise Inapplicable
         path = machine.host.outside(disk.path)
         self.note(machine.host, f"put a copy in the place of {disk.path} during the next command")
@@ -575,9 +578,9 @@ class World(SnapshotOperations, CloneOperations, PlaceOperations):
             return {"must_refuse": "the copies of a disk have diverged"}
         if any(self.others_with(file, old) for file in files):
             return {"may_refuse": "another machine has the file that the disk returns to"}
-        if reason := self.obstacles(old, [attachment for attachment in old.saved.values() if attachment.read_only])["may_refuse"]:
-            return {"may_refuse": reason}
-        return {} if machine.runs else self.obstacles(machine, machine.saved.values())
+        found = {} if machine.runs else self.obstacles(machine, machine.saved.values())
+        read_only = [attachment for attachment in old.saved.values() if attachment.read_only]
+        return {**found, "may_refuse": found.get("may_refuse") or self.obstacles(old, read_only)["may_refuse"]}
 
     def migrated(self, machine, arrived):
         files, described, disks = self.waiting_files(machine, arrived), self.described_disks(arrived), {}
