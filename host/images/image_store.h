@@ -142,7 +142,7 @@ struct image_pull_options {
     // For an import: the file's path without links, if the caller has resolved it already.
     const char *resolved;
     bool (*ask)(const char *const *paths, unsigned count);
-    // For an import: the machine that the file is the disk of (import/appliance.h), or NULL.
+    // For an import: the machine whose disk this file is (import/appliance.h), or NULL.
     struct appliance *machine;
 };
 

@@ -34,7 +34,7 @@ static int commit_check_disk(const struct disk_config *disk, struct error *err)
                      disk->number);
 }
 
-// A disk without a boot loader is only usable with the kernel that the machine ran.
+// A disk without a boot loader is only usable with the machine's kernel.
 static bool commit_needs_kernel(const struct machine_config *config, const char *disk)
 {
     auto_close int fd = path_open(disk, O_RDONLY | O_CLOEXEC, 0);
@@ -59,8 +59,12 @@ static int commit_describe_kernel(const struct machine_config *config, struct ap
                          "the kernel command line is too long for an image (maximum: %zu bytes)",
                          sizeof(machine->append) - 1);
     strcpy(machine->append, config->append);
-    return commit_resolve(config->kernel, machine->files[APPLIANCE_KERNEL], err)
-               ?: commit_resolve(config->initrd, machine->files[APPLIANCE_INITRD], err);
+    if (commit_resolve(config->kernel, machine->files[APPLIANCE_KERNEL], err) ||
+        commit_resolve(config->initrd, machine->files[APPLIANCE_INITRD], err))
+        return error_append(err,
+                            "The disk has no boot loader, so the image needs this file. To use "
+                            "another one, pass --kernel or --initrd to `ferry set`");
+    return 0;
 }
 
 static int commit_import(const struct commit_options *o, const struct image_store *store,
