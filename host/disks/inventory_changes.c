@@ -390,7 +390,12 @@ int inventory_delete(const struct inventory *inventory, struct inventory_machine
         return error_set(err, EBUSY, "'%s' is in use. Unplug it first: ferry set NAME --remove ID",
                          disk->path);
     bool is_used = disk->number >= 0 && migration_record_is_here(machine->migration);
-    int r = forgets && !is_used ? 0 : inventory_check_unneeded(inventory, disk->path, NULL, err);
+    // Snapshots arrive before the disks, so they may refer to a copy that was never finished.
+    const bool is_away =
+        machine->migration == SAVED_ARRIVING || machine->migration == SAVED_MIGRATED;
+    const struct inventory_machine *except =
+        is_away && disk->state == DISK_STATE_INCOMPLETE ? machine : NULL;
+    int r = forgets && !is_used ? 0 : inventory_check_unneeded(inventory, disk->path, except, err);
     if (!r && inventory->is_dry_run)
         return forgets ? 0 : disk_files_check_deletion(disk->path, &facts, err);
     if (!r)

@@ -31,14 +31,15 @@
 #define SNAPSHOT(disk)  "{'description': " DISKS(disk) "}"
 #define QCOW2_ON_IT     "'path': '~/top', 'format': 'qcow2', 'backing': ['@']"
 
-#define WEB         "machines/web/description.json"
-#define WEB_DISKS   "machines/web/disks.json"
-#define WEB_RECORD  "machines/web/migration"
-#define WEB_DISK    "machines/web/disk"
-#define DB          "machines/db/description.json"
-#define DB_DISKS    "machines/db/disks.json"
-#define DB_RECORD   "machines/db/migration"
-#define DB_SNAPSHOT "machines/db/snapshots/s/snapshot.json"
+#define WEB          "machines/web/description.json"
+#define WEB_DISKS    "machines/web/disks.json"
+#define WEB_RECORD   "machines/web/migration"
+#define WEB_DISK     "machines/web/disk"
+#define DB           "machines/db/description.json"
+#define DB_DISKS     "machines/db/disks.json"
+#define DB_RECORD    "machines/db/migration"
+#define WEB_SNAPSHOT "machines/web/snapshots/s/snapshot.json"
+#define DB_SNAPSHOT  "machines/db/snapshots/s/snapshot.json"
 
 static struct inventory inventory;
 static struct inventory_machine *web;
@@ -123,6 +124,22 @@ static const struct {
      {{WEB, DISKS("'path': '@', " STATES("1"))},
       {WEB_RECORD, "arriving \n"},
       {WEB_DISKS, COPIES(OWN("incomplete") "'next_state': 1, " STATES("1"))}}},
+    // The snapshots that arrived with an incomplete copy don't keep it, but another machine's do.
+    {PRUNED,
+     {{WEB_RECORD, "arriving \n"},
+      {WEB_DISKS, COPIES(OWN("incomplete") STATES("1"))},
+      {WEB_SNAPSHOT, SNAPSHOT("'path': '@', 'read_only': true")},
+      {WEB, DISKS("'path': '@'")}}},
+    {PRUNED,
+     {{WEB_RECORD, "migrated \n"},
+      {WEB_DISKS, COPIES(OWN("incomplete") STATES("1"))},
+      {WEB_SNAPSHOT, SNAPSHOT("'path': '@', 'read_only': true")},
+      {WEB, DISKS("'path': '@'")}}},
+    {KEPT,
+     {{WEB_RECORD, "arriving \n"},
+      {WEB_DISKS, COPIES(OWN("incomplete") STATES("1"))},
+      {DB_SNAPSHOT, SNAPSHOT("'path': '@', 'read_only': true")},
+      {WEB, DISKS("'path': '@'")}}},
     // Somebody needs the file, or may need it.
     {KEPT, {{WEB_DISKS, COPIES(USERS("old") "$, " STATES("1"))}}},
     {KEPT, {{"@", SCENE_LOCKED}}},

@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 # test: check kvm namespaces -- --runs 3 --steps 30 --shrink 0
 # test[crashes]: check kvm namespaces -- --shrink 0 --replay run:4,disrupted_migration:283,disrupted_migration:113,disrupted_migration:24
+# test[retry]: check kvm namespaces -- --shrink 0 --replay run:14543538,disrupted_migration:3781428,disrupted_migration:15018384,disrupted_migration:9404335
 # test[long]: soak kvm namespaces cpu limit=3600 -- --seed 1000 --runs 100
 # test[ext4]: soak kvm namespaces cpu limit=3600 -- --seed 2000 --runs 40 --file-system ext4
 """Moves a machine between three hosts without a cluster, disrupts the migrations, and checks these rules:
