@@ -392,8 +392,11 @@ static void *restic_helper_serve(void *opaque)
         struct restic_answer answer = {
             .slot = job.request.slot, .code = (uint32_t)-r, .value = job.value};
         memcpy(answer.message, err.message, sizeof(answer.message));
-        if (helper_send(HELPER_SOCKET, &answer, sizeof(answer), -1) != 0)
+        // Close the connection if a response is lost, or the command would wait for it forever.
+        if (helper_send(HELPER_SOCKET, &answer, sizeof(answer), -1) != 0) {
+            shutdown(HELPER_SOCKET, SHUT_RDWR);
             break;
+        }
     }
     restic_session_free(&job.session);
     return NULL;
