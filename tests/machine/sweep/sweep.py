@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # test: check kvm cpu -- --sample 8
+# test[lost-response]: check kvm -- backup --replay 'fail command ferry ferry-repo sendmsg - 2'
 # test[all]: soak kvm cpu limit=14400
 """Runs each everyday command again and again. Each time, one system call fails, or its process is killed before the call.
 
@@ -196,8 +197,7 @@ class Command:
         """One attempt of a user to finish the job."""
         errors = self.run().errors
         for line in self.advice:
-            if f"ferry {line}" in errors:
-                self.world.ferry(line)
+            if f"ferry {line}" in errors and not self.world.ferry(line).status:
                 break
         return self.is_done()
 
@@ -205,7 +205,7 @@ class Command:
 class Run(Command):
     line = f"run {MACHINE} --name db --detach --disk db.img,size={64 * SECTOR}"
     stops = True
-    advice = ("start db",)
+    advice = ("start db", "rm db")
 
     def prepare(self):
         pass
@@ -304,6 +304,12 @@ class Set(Command):
         later = json.loads(self.world.must("inspect --next db").output)
         has_disk = not self.world.runs() or "more.img" in self.world.must("info db").output.split("Pending")[0]
         return later["memory"] in (48 << 20, "48M") and "more.img" in str(later["disks"]) and has_disk
+
+    def repeat(self):
+        # If the directory can't be flushed, the new configuration is already in place (docs/reference/limits.md#commands).
+        if "already attached as disk1" in self.run().errors and not self.is_done():
+            self.world.ferry("set db --remove disk1")
+        return self.is_done()
 
     def check_end(self):
         # The test guest may hang if a disk was taken back while it opened that disk, so it boots again.
@@ -439,8 +445,8 @@ class Create(Command):
         return not self.world.ferry("inspect db").status
 
     def check_failure(self, result):
-        if not self.is_done() and self.world.row()["state"] != "missing":
-            raise Wrong("the failed command left an incomplete machine")
+        if not self.is_done() and self.world.row()["state"] != "missing" and "ferry rm db" not in result.errors:
+            raise Wrong("the failed command left an incomplete machine without saying how to remove it")
 
 
 class Rename(Command):
@@ -502,6 +508,8 @@ class Migrate(Command):
             if not start.status:
                 there = "running"
             elif "ferry rm db" in start.errors and not world.ferry("rm db", host="b").status:
+                there = "missing"
+            elif "ferry rm -f db" in start.errors and world.runs() and not world.ferry("rm -f --yes db", host="b").status:
                 there = "missing"
         here = world.row()["state"]
         if there == "running" and here == "paused":
@@ -578,7 +586,7 @@ def make_plans(calls):
     """In an order that looks random, and that new calls don't change."""
     calls = {call for call in calls if int(call.split()[-1]) <= REPEATS}
     # The test itself needs the console's log, to see that a guest has booted.
-    plans = [f"fail {call}" for call in calls if not re.search(r"write\S* \S+/console\.log|/console\.earlier ", call)]
+    plans = [f"fail {call}" for call in calls if not re.search(r"(write|pread)\S* \S+/console\.log|/console\.earlier ", call)]
     plans += [f"kill {call}" for call in calls if STEPS.match(call.split()[3])]
     return sorted(plans, key=lambda plan: hashlib.sha1(plan.encode()).digest())
 
