@@ -2,6 +2,7 @@
 #include <fcntl.h>
 #include <string.h>
 #include <sys/param.h>
+#include <unistd.h>
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
@@ -46,6 +47,8 @@ static int commit_resolve(const char *path, char result[APPLIANCE_PATH_SIZE], st
 {
     char resolved[PATH_MAX] = "";
     int r = path ? path_links_follow(path, resolved) : 0;
+    if (!r && path && access(resolved, F_OK) != 0)
+        r = -errno;
     if (!r && snprintf(result, APPLIANCE_PATH_SIZE, "%s", resolved) >= APPLIANCE_PATH_SIZE)
         r = -ENAMETOOLONG;
     return r ? error_set_errno(err, -r, "cannot open '%s'", path) : 0;

@@ -45,6 +45,8 @@ check "and its command line" eval 'ferry inspect copy | jq -r .append | grep -w 
 check "and gets its own machine ID" grep -aq "prepare_login .* $(ferry inspect copy | jq -r .uuid | tr -d -)" \
     "$(ferry inspect copy | jq -r '.disks[1].path')"
 says "a running machine can be committed" 0 "*other" ferry commit copy other
+require "its kernel is deleted" eval 'cp "$(ferry inspect copy | jq -r .kernel)" old-kernel && ferry set copy --kernel old-kernel && rm old-kernel && ferry kill copy'
+says "commit says how to replace it" 1 "*old-kernel*pass --kernel*" ferry commit copy third
 
 require "the first machine starts again" ferry start job --no-command
 says "without its command" 0 null sh -c "ferry ps --format json | jq '.[] | select(.name == \"job\") | .command'"
