@@ -371,7 +371,8 @@ static void preview_note_addresses(const struct preview *p)
                     "static address or ignores link changes, update its address manually",
                     config->nets[i].number, preview_format_addressing(&former, texts[0]),
                     preview_format_addressing(&present, texts[1])));
-        else if (config->nets[i].kind == NET_NAMED && present.kind == NET_ADDRESSING_PRIVATE)
+        else if (config->nets[i].kind == NET_NAMED &&
+                 network_is_host_only(config->nets[i].interface))
             json_array_append_new(
                 p->notes,
                 json_sprintf(
@@ -398,9 +399,7 @@ int incoming_keep_ports(struct machine_config *granted, const struct machine_con
     int r = 0;
     for (unsigned i = 0; i < granted->net_count && !r; i++) {
         struct net_config *net = &granted->nets[i];
-        if (incoming_lacks_ports(net, source, ports) &&
-            (net->kind == NET_USER ||
-             (net->kind == NET_NAMED && network_can_publish(net->interface, &net->rules))))
+        if (incoming_lacks_ports(net, source, ports) && machine_files_can_publish(net))
             r = machine_config_set_text(&net->forwards, ports, err);
     }
     return r;

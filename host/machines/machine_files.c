@@ -286,6 +286,12 @@ struct net_addressing machine_files_find_addressing(const struct machine_config 
     return network_find_addressing(net->interface, &nic);
 }
 
+bool machine_files_can_publish(const struct net_config *net)
+{
+    return net->kind == NET_USER ||
+           (net->kind == NET_NAMED && network_can_publish(net->interface, &net->rules));
+}
+
 unsigned machine_files_find_mtu(const struct net_config *net)
 {
     if (net->kind == NET_NAMED)

@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "host/machines/machine_files.h"
 #include "vmm/config/machine_slots.h"
 #include "vmm/config/nic_changes.h"
 
@@ -70,12 +71,11 @@ static int next_start_merge_nic(struct net_config *next, const struct net_config
     next->rules = rules;
     if (net_config_same_connection(next, now) && !net_config_same_connection(now, later))
         return net_config_reconnect(next, later, err);
-    // A NIC that the migration moved remains on its new network. If it kept its published ports,
-    // pending changes to them still apply.
-    const bool kept_ports = next->forwards && net_config_same_ports(next, now);
-    return kept_ports && !net_config_same_ports(now, later)
-               ? net_config_take_ports(next, later, err)
-               : 0;
+    // A NIC that the migration moved stays on its new network. Pending changes to its published
+    // ports still apply, unless the migration set other ports or the network can't publish any.
+    const bool follows = net_config_same_ports(next, now) && !net_config_same_ports(now, later) &&
+                         (next->forwards || machine_files_can_publish(next));
+    return follows ? net_config_take_ports(next, later, err) : 0;
 }
 
 static int next_start_merge_nics(struct machine_config *next, const struct machine_config *arrived,

@@ -511,6 +511,17 @@ int network_check_nic(const char *name, const struct network_nic *nic, struct er
     return 0;
 }
 
+static bool network_is_private(const struct network *network)
+{
+    return network->own_bridge && !network->vxlan && !network->cluster.uplink[0];
+}
+
+bool network_is_host_only(const char *name)
+{
+    struct network network;
+    return network_read(&network, name, &(struct error){0}) == 0 && network_is_private(&network);
+}
+
 struct net_addressing network_find_addressing(const char *name, const struct network_nic *nic)
 {
     char directory[PATH_MAX];
@@ -519,7 +530,7 @@ struct net_addressing network_find_addressing(const char *name, const struct net
     auto_close int lock = network_open(name, true, &network, directory, &err);
     if (lock < 0)
         return (struct net_addressing){0};
-    const bool is_private = network.own_bridge && !network.vxlan && !network.cluster.uplink[0];
+    const bool is_private = network_is_private(&network);
     if (!network.subnet.prefix || (!is_private && !network.dhcp))
         return (struct net_addressing){.kind = NET_ADDRESSING_FOREIGN};
     struct net_addressing found = {.kind =

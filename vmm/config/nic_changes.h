@@ -13,7 +13,7 @@ int machine_config_set_net(struct machine_config *config, const char *text, stru
 bool net_config_same_connection(const struct net_config *a, const struct net_config *b);
 // Gives `net` these settings of `like`. It keeps its own port for `ferry ssh`, if it can.
 int net_config_reconnect(struct net_config *net, const struct net_config *like, struct error *err);
-// The same two operations for only the published ports.
+// Like the two functions above, but only for published ports.
 bool net_config_same_ports(const struct net_config *a, const struct net_config *b);
 int net_config_take_ports(struct net_config *net, const struct net_config *like, struct error *err);
 // Replaces a NIC's open ports with those of `ports`, and keeps its other rules.

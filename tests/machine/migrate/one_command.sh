@@ -147,6 +147,10 @@ says "and keeps its ports" 0 "tcp=8091:80" query b served '.nets[0].forward[0]'
 require "it restarts" on b ferry restart served --timeout 0
 says "without the unpublished port" 0 "tcp=8091:80" query b served '.nets[0].forward[]'
 on b ferry kill served >/dev/null
+run opened idle --net user >/dev/null
+require "a NIC's first port is pending" eval 'ferry set opened -p 8093:80 && move opened b --net net0=user,allow=none'
+says "and remains pending" 0 "*tcp=8093:80*" on b ferry inspect --next opened
+on b ferry kill opened >/dev/null
 
 # ---- a NIC of which the host has no record ----
 run old idle --net user >/dev/null
