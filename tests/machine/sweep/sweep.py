@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 # test: check kvm cpu -- --sample 8
 # test[lost-response]: check kvm -- backup --replay 'fail command ferry ferry-repo sendmsg - 2'
+# test[lost-qcow2-response]: check kvm -- grow-stopped-qcow2 --replay 'fail command ferry-machine ferry-qcow2 sendmsg - 2'
 # test[all]: soak kvm cpu limit=14400
 """Runs each everyday command again and again. Each time, one system call fails, or its process is killed before the call.
 
@@ -352,6 +353,12 @@ class GrowStopped(Grow):
 
 
 class GrowOverlay(Grow):
+    def repeat(self):
+        # If the file has grown but still ends with padding, ferry asks the user to accept its size.
+        if "size=auto" in self.run().errors:
+            self.world.ferry("set db --disk disk0,size=auto")
+        return self.is_done()
+
     def create_disk(self):
         (self.world.path / "base.img").write_bytes(self.world.data)
         return "db.img,base=base.img"
