@@ -128,9 +128,10 @@ int snapshot_carrier_run(struct snapshot_carrier *carrier, struct error *err)
     return rc;
 }
 
-void snapshot_carrier_tell(int helper, enum snapshot_message message)
+int snapshot_carrier_tell(int helper, enum snapshot_message message)
 {
-    send(helper, &(uint8_t){(uint8_t)message}, 1, MSG_DONTWAIT | MSG_NOSIGNAL);
+    const ssize_t n = send(helper, &(uint8_t){(uint8_t)message}, 1, MSG_DONTWAIT | MSG_NOSIGNAL);
+    return n < 0 && errno != EPIPE && errno != ECONNRESET ? -errno : 0;
 }
 
 void snapshot_carrier_finish(int *helper, bool has_migrated)

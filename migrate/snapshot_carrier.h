@@ -43,8 +43,9 @@ struct snapshot_carrier {
 
 // Passes messages on until both helpers have sent END. Returns 0 or -errno with a message.
 int snapshot_carrier_run(struct snapshot_carrier *carrier, struct error *err);
-// Sends a message without contents to a helper. A dead helper is noticed at the next read.
-void snapshot_carrier_tell(int helper, enum snapshot_message message);
+// Sends a message without contents to a helper. Returns 0 or -errno. A dead helper isn't an error
+// here, because the next read reports why it exited.
+int snapshot_carrier_tell(int helper, enum snapshot_message message);
 // Tells a helper the outcome, waits a while for its end, and closes *helper, unless that is 0.
 void snapshot_carrier_finish(int *helper, bool has_migrated);
 // Closes *helper without an outcome, unless it is 0. Snapshots that are complete stay.

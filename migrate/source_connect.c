@@ -325,7 +325,9 @@ static int source_send_snapshots(struct migration_source *s, const struct byte_w
                                        .rate = &s->snapshot_rate};
     if (!carrier.helper || ready->length < 3 || !ready->data[2])
         return 0;
-    snapshot_carrier_tell(carrier.helper, SNAPSHOT_HELPER_BEGIN);
+    const int told = snapshot_carrier_tell(carrier.helper, SNAPSHOT_HELPER_BEGIN);
+    if (told)
+        return error_set_errno(err, -told, "cannot copy snapshots");
     int rc = snapshot_carrier_run(&carrier, err), interrupted = source_interruption(s, err);
     atomic_store(&s->has_sent_snapshots, rc == 0);
     return interrupted ? interrupted : rc;

@@ -2,6 +2,7 @@
 # test: check kvm cpu -- --sample 8
 # test[lost-response]: check kvm -- backup --replay 'fail command ferry ferry-repo sendmsg - 2'
 # test[lost-qcow2-response]: check kvm -- grow-stopped-qcow2 --replay 'fail command ferry-machine ferry-qcow2 sendmsg - 2'
+# test[lost-request]: check kvm -- migrate --replay 'fail machine ferry-machine migrate sendto - 2'
 # test[all]: soak kvm cpu limit=14400
 """Runs each everyday command again and again. Each time, one system call fails, or its process is killed before the call.
 
