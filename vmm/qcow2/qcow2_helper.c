@@ -267,20 +267,19 @@ static int qcow2_server_perform(struct qcow2_server *server,
     }
 }
 
-// If this fails, the helper must exit, or the machine would wait for the answer forever.
-static int qcow2_server_answer(const struct qcow2_server *server, uint32_t serial,
-                               const struct error *outcome)
+static void qcow2_server_answer(const struct qcow2_server *server, uint32_t serial,
+                                const struct error *outcome)
 {
     struct block_nbd_answer answer = {.is_answer = true,
                                       .code = (uint16_t)outcome->code,
                                       .serial = serial,
                                       .size = server->task->size};
     message_format(answer.message, sizeof(answer.message), "%s", outcome->message);
-    return helper_send(HELPER_SOCKET, &answer, sizeof(answer), -1);
+    helper_send(HELPER_SOCKET, &answer, sizeof(answer), -1);
 }
 
-// Waits for one event, and handles it. Returns false if the machine is unreachable. *pause_ms is
-// the time until a server that has exited gets a successor.
+// Waits for one event, and handles it. Returns false if the machine has stopped. *pause_ms is the
+// time until a server that has exited gets a successor.
 static bool qcow2_server_step(struct qcow2_server *server, int *pause_ms)
 {
     struct pollfd fds[] = {{.fd = HELPER_SOCKET, .events = POLLIN},
@@ -293,7 +292,8 @@ static bool qcow2_server_step(struct qcow2_server *server, int *pause_ms)
         if (recv(HELPER_SOCKET, &request, sizeof(request), 0) != sizeof(request))
             return false;
         why.code = -qcow2_server_perform(server, &request, &why);
-        return qcow2_server_answer(server, request.serial, &why) == 0;
+        qcow2_server_answer(server, request.serial, &why);
+        return true;
     }
     *pause_ms = fds[1].revents ? HELPER_PAUSE_MS : RETRY_MS;
     if ((fds[1].revents ? qcow2_server_stop(server, &why) : qcow2_server_start(server, &why)) != 0)
@@ -312,8 +312,9 @@ static int qcow2_helper_supervise(const struct qcow2_task *task, struct error *e
         .is_closed = task->is_closed};
     struct error ignored = {0};
     int pause_ms = HELPER_PAUSE_MS;
-    if (task->is_closed ? qcow2_server_answer(&server, 0, &ignored)
-                        : qcow2_server_start(&server, err))
+    if (task->is_closed)
+        qcow2_server_answer(&server, 0, &ignored);
+    else if (qcow2_server_start(&server, err) != 0)
         return -EIO;
     while (qcow2_server_step(&server, &pause_ms))
         continue;

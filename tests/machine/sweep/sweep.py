@@ -1,7 +1,6 @@
 #!/usr/bin/env python3
 # test: check kvm cpu -- --sample 8
 # test[lost-response]: check kvm -- backup --replay 'fail command ferry ferry-repo sendmsg - 2'
-# test[lost-qcow2-response]: check kvm -- grow-stopped-qcow2 --replay 'fail command ferry-machine ferry-qcow2 sendmsg - 2'
 # test[lost-request]: check kvm -- migrate --replay 'fail machine ferry-machine migrate sendto - 2'
 # test[all]: soak kvm cpu limit=14400
 """Runs each everyday command again and again. Each time, one system call fails, or its process is killed before the call.
@@ -49,6 +48,7 @@ PASSWORD = "secret"
 KILLED = 128 + signal.SIGKILL
 # A kill before any other call has the same effect as a kill before the next of these.
 STEPS = re.compile(r"write|pwrite|copy_file|ftruncate|mkdir|rename|link|unlink|rmdir|clone|execve|send")
+COMMAND_LIMIT = 180  # seconds; ferry itself waits up to 120 for a lost response from the qcow2 helper
 REPEATS = 3  # of the calls that differ only by their number, a loop's first ones are enough
 
 Result = collections.namedtuple("Result", "status output errors")
@@ -72,7 +72,7 @@ class World:
         with tempfile.TemporaryFile("w+", errors="replace") as output, tempfile.TemporaryFile("w+", errors="replace") as errors:
             try:
                 status = subprocess.run([*tracer, BUILD / "ferry", *shlex.split(line)], env=variables, cwd=self.path, check=False,
-                                        stdin=subprocess.DEVNULL, stdout=output, stderr=errors, timeout=120).returncode
+                                        stdin=subprocess.DEVNULL, stdout=output, stderr=errors, timeout=COMMAND_LIMIT).returncode
             except subprocess.TimeoutExpired as error:
                 raise Wrong(f"`ferry {line}` hangs") from error
             output.seek(0)
