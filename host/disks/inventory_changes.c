@@ -390,8 +390,8 @@ int inventory_delete(const struct inventory *inventory, struct inventory_machine
         return error_set(err, EBUSY, "'%s' is in use. Unplug it first: ferry set NAME --remove ID",
                          disk->path);
     bool is_used = disk->number >= 0 && migration_record_is_here(machine->migration);
-    // An unfinished copy is useless to its own machine, although the snapshots that arrived before
-    // it may refer to it.
+    // An unfinished copy can be deleted even if its machine's snapshots, which arrive first, refer
+    // to it.
     const bool is_away =
         machine->migration == SAVED_ARRIVING || machine->migration == SAVED_MIGRATED;
     const struct inventory_machine *except =

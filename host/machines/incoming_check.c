@@ -372,7 +372,7 @@ static void preview_note_addresses(const struct preview *p)
                     config->nets[i].number, preview_format_addressing(&former, texts[0]),
                     preview_format_addressing(&present, texts[1])));
         else if (config->nets[i].kind == NET_NAMED &&
-                 network_is_host_only(config->nets[i].interface))
+                 network_name_is_private(config->nets[i].interface))
             json_array_append_new(
                 p->notes,
                 json_sprintf(

@@ -65,7 +65,7 @@ struct net_addressing machine_files_find_addressing(const struct machine_config 
                                                     unsigned index, const struct net_config *net);
 // Returns the MTU that a NIC has or would get on this host, or 0 if the NIC has none.
 unsigned machine_files_find_mtu(const struct net_config *net);
-// Whether a NIC that is connected as `net` says can have published ports on this host.
+// Whether this NIC's network on this host supports published ports.
 bool machine_files_can_publish(const struct net_config *net);
 // Describes the NIC with this index to its named network. The result borrows from `config`.
 struct network_nic machine_files_describe_nic(const struct machine_config *config, unsigned index);

@@ -71,7 +71,7 @@ static int next_start_merge_nic(struct net_config *next, const struct net_config
     next->rules = rules;
     if (net_config_same_connection(next, now) && !net_config_same_connection(now, later))
         return net_config_reconnect(next, later, err);
-    // A NIC that the migration moved stays on its new network. Pending changes to its published
+    // A NIC that the migration moved remains on its new network. Pending changes to its published
     // ports still apply, unless the migration set other ports or the network can't publish any.
     const bool follows = net_config_same_ports(next, now) && !net_config_same_ports(now, later) &&
                          (next->forwards || machine_files_can_publish(next));

@@ -516,7 +516,7 @@ static bool network_is_private(const struct network *network)
     return network->own_bridge && !network->vxlan && !network->cluster.uplink[0];
 }
 
-bool network_is_host_only(const char *name)
+bool network_name_is_private(const char *name)
 {
     struct network network;
     return network_read(&network, name, &(struct error){0}) == 0 && network_is_private(&network);

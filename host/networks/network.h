@@ -80,8 +80,8 @@ int network_create(struct network *network, struct error *err);
 int network_define(struct network *network, bool replaces, struct error *err);
 // Reads the saved description. Needs no privileges.
 int network_read(struct network *network, const char *name, struct error *err);
-// Whether the network ends at this host, even if another host has one like it.
-bool network_is_host_only(const char *name);
+// Whether the named network is private: its bridge is ferry's own, and has no VXLAN or uplink.
+bool network_name_is_private(const char *name);
 // Whether a NIC with these rules can have published ports on this network.
 bool network_can_publish(const char *name, const struct nic_rules *rules);
 // Writes the network's whole state anew, and connects its machines again.
