@@ -4,7 +4,8 @@
 #   hostile_soak.sh [SEEDS [ROUNDS]]
 . tests/lib/test.sh
 seeds=${1:-30} rounds=${2:-60}
-[ -z "$stand_in" ] || seeds=${1:-9} rounds=${2:-10} # a round takes 5 s there
+# On the stand-in or a partial KVM, a round takes about 5 s.
+[ -z "$stand_in" ] && scripts/kvm-can linux || seeds=${1:-9} rounds=${2:-10}
 for seed in $(seq "$seeds"); do
     cpus=$((seed % 3 + 1))
     require "$rounds rounds of attacks by $cpus vCPUs, seed $seed" tests/machine/devices/hostile.sh "$rounds" "$seed" $cpus
