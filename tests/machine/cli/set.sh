@@ -60,13 +60,13 @@ check "are saved, and change no others" has web '.vsock.cid == 3 and .on_panic =
 check "--remove takes them back" ferry set web --remove vsock --remove balloon --remove io-affinity
 check "again" has web '.vsock == null and .balloon == false and .tuning == null'
 says "a kernel that doesn't exist" 1 "*nowhere*No such file*" ferry set web --kernel "$work/nowhere"
-says "a shared folder" 0 "*share-* /srv virtiofs*" ferry set web --share "$work/site:/srv"
+says "a shared folder" 0 "web: $work/site shared: effective at the next start" ferry set web --share "$work/site:/srv"
 check "another one" ferry set web --share "$work/other" --share "$work/site:/srv,ro"
 tag_of() { ferry inspect web | jq -r ".shares[$1].tag"; }
 tag=$(tag_of 1)
 check "gets its own tag" has web '[.shares[] | .mount, .read_only] == ["/srv", true, "/mnt/'"$tag"'", false]'
 removed=$(tag_of 0)
-says "a folder takes another's place" 0 "* /data virtiofs*" ferry set web --remove /srv --share "$work/site:/data"
+says "a folder takes another's place" 0 "*/srv removed*/site shared*" ferry set web --remove /srv --share "$work/site:/data"
 check "but not its tag, which the guest would mount at the old path" test "$(tag_of 1)" != "$removed"
 check "folders are removed" ferry set web --remove "$tag" --remove /data
 says "a port" 0 "web: port 8080:80 published: effective at the next start" ferry set web -p 8080:80
