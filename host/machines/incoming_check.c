@@ -23,6 +23,7 @@
 #include "vmm/config/nic_changes.h"
 #include "vmm/cpu/cpu_host.h"
 #include "vmm/cpu/cpu_model.h"
+#include "vmm/helpers/port_forward.h"
 #include "vmm/host_memory.h"
 
 struct preview {
@@ -392,6 +393,20 @@ static bool incoming_lacks_ports(const struct net_config *net, const struct mach
     return *ports && !net->forwards;
 }
 
+// Whether none of the machine's NICs publishes any of these ports.
+static bool incoming_ports_are_free(const struct machine_config *config, const char *ports)
+{
+    for (unsigned i = 0; i < config->net_count; i++) {
+        char both[2 * NET_FORWARDS_SIZE];
+        if (!config->nets[i].forwards)
+            continue;
+        snprintf(both, sizeof(both), "%s,%s", ports, config->nets[i].forwards);
+        if (port_forwards_check_distinct(both, &(struct error){0}) != 0)
+            return false;
+    }
+    return true;
+}
+
 int incoming_keep_ports(struct machine_config *granted, const struct machine_config *source,
                         struct error *err)
 {
@@ -399,7 +414,8 @@ int incoming_keep_ports(struct machine_config *granted, const struct machine_con
     int r = 0;
     for (unsigned i = 0; i < granted->net_count && !r; i++) {
         struct net_config *net = &granted->nets[i];
-        if (incoming_lacks_ports(net, source, ports) && machine_files_can_publish(net))
+        if (incoming_lacks_ports(net, source, ports) && machine_files_can_publish(net) &&
+            incoming_ports_are_free(granted, ports))
             r = machine_config_set_text(&net->forwards, ports, err);
     }
     return r;
@@ -411,10 +427,12 @@ static void preview_note_lost_ports(const struct preview *p)
     char ports[NET_FORWARDS_SIZE];
     for (unsigned i = 0; i < config->net_count; i++)
         if (incoming_lacks_ports(&config->nets[i], &p->source, ports))
-            json_array_append_new(p->notes,
-                                  json_sprintf("net%u will lose its published ports (%s) because "
-                                               "its new network can't publish any",
-                                               config->nets[i].number, ports));
+            json_array_append_new(
+                p->notes, json_sprintf("net%u will lose its published ports (%s) because %s",
+                                       config->nets[i].number, ports,
+                                       incoming_ports_are_free(config, ports)
+                                           ? "its new network can't publish any"
+                                           : "another NIC now publishes at least one of them"));
 }
 
 // A guest's driver reads the MTU only once, and nothing tells the guest of frames that don't fit.
