@@ -116,6 +116,13 @@ static bool byte_pump_wait(const struct byte_pump_end ends[2], const struct flow
     return goes_on && !fds[0].revents;
 }
 
+// Moves data from the end with this index to the other one.
+static enum step byte_pump_step(const struct byte_pump_end ends[2], struct flow flows[2], int from)
+{
+    return flow_is_empty(&flows[from]) ? byte_pump_read(&ends[from], &flows[from], &flows[!from])
+                                       : byte_pump_write(&ends[!from], &flows[from]);
+}
+
 void byte_pump_run(const struct byte_pump_end ends[2], int stop)
 {
     auto_free struct flow *flows = calloc(2, sizeof(*flows));
@@ -131,12 +138,17 @@ void byte_pump_run(const struct byte_pump_end ends[2], int stop)
     enum step steps[2] = {MOVED, MOVED};
     while (!byte_pump_is_ready(stop, POLLIN | POLLRDHUP)) {
         for (int i = 0; i < 2; i++)
-            steps[i] = flow_is_empty(&flows[i]) ? byte_pump_read(&ends[i], &flows[i], &flows[!i])
-                                                : byte_pump_write(&ends[!i], &flows[i]);
+            steps[i] = byte_pump_step(ends, flows, i);
         if (steps[0] == CLOSED || steps[1] == CLOSED ||
             (steps[0] == WAITS && steps[1] == WAITS && !byte_pump_wait(ends, flows, stop)))
             break;
     }
+    // A failed write can reveal that an end has closed before its last bytes have been read.
+    for (int i = 0; i < 2; i++)
+        while (steps[!i] == CLOSED && !flow_is_empty(&flows[!i]) &&
+               !byte_pump_is_ready(stop, POLLIN | POLLRDHUP) &&
+               byte_pump_step(ends, flows, i) == MOVED)
+            continue;
 }
 
 void byte_pump_stdio(int fd)

@@ -109,6 +109,25 @@ START_TEST(first_bytes_come_first_and_others_are_skipped)
 }
 END_TEST
 
+// The pump's first write fails, when it has only skipped the closed end's first byte.
+START_TEST(last_bytes_arrive_after_a_failed_write)
+{
+    int a[2], b[2];
+    char text[8] = "";
+    ck_assert_int_eq(socketpair(AF_UNIX, SOCK_STREAM, 0, a), 0);
+    ck_assert_int_eq(socketpair(AF_UNIX, SOCK_STREAM, 0, b), 0);
+    ck_assert_int_eq(write(a[1], "-keys", 5), 5);
+    close(a[1]);
+    struct byte_pump_end ends[2];
+    ends[_i] = (struct byte_pump_end){
+        .in = a[0], .out = a[0], .first = "picture", .first_length = 7, .skip = 1};
+    ends[!_i] = (struct byte_pump_end){.in = b[0], .out = b[0]};
+    byte_pump_run(ends, -1);
+    recv(b[1], text, sizeof(text), MSG_DONTWAIT);
+    ck_assert_str_eq(text, "keys");
+}
+END_TEST
+
 // The caller leaves, while the other end takes no more.
 START_TEST(pump_ends_with_its_caller)
 {
@@ -130,6 +149,7 @@ int main(void)
     tcase_add_loop_test(tests, all_arrives_before_the_end, 0, 2);
     tcase_add_test(tests, socket_that_sends_no_more_still_reads);
     tcase_add_test(tests, first_bytes_come_first_and_others_are_skipped);
+    tcase_add_loop_test(tests, last_bytes_arrive_after_a_failed_write, 0, 2);
     tcase_add_test(tests, pump_ends_with_its_caller);
     suite_add_tcase(suite, tests);
     return run_suite(suite);

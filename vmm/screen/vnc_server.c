@@ -14,6 +14,7 @@
 
 enum {
     START_MS = 30000,
+    LINGER_MS = 5000, // for the input that a viewer sent just before it disconnected
     MEMORY_LIMIT = 1 << 30,
     BAND_ROWS = 16, // changes of so many rows are one rectangle
     // The extension by which viewers send keys instead of characters ("QEMU Extended Key Event").
@@ -245,7 +246,8 @@ static void vnc_serve(struct vnc_server *server, int fd)
             return;
         if (states[0].revents)
             server->rfbProcessClientMessage(viewer);
-        server->rfbUpdateClient(viewer);
+        if (!(states[0].revents & POLLHUP)) // a failed write would discard the remaining input
+            server->rfbUpdateClient(viewer);
     }
 }
 
@@ -277,8 +279,23 @@ static int vnc_await_ready(int helper, struct error *err)
     return *text ? error_set(err, EIO, "%s", text) : 0;
 }
 
-// Runs the server as a child, and kills it when the machine or the viewer has gone. The server may
-// wait for half a message of the viewer then, or an attacker may control it.
+// Returns when the machine, the viewer or the server has gone. Scripts disconnect right after their
+// last keystroke, so the server and then the machine get some time to read the remaining input.
+static void vnc_await_end(int server)
+{
+    enum { VIEWER, MACHINE, SERVER };
+    struct pollfd states[] = {[VIEWER] = {.fd = VIEWER_FD},
+                              [MACHINE] = {.fd = MACHINE_FD, .events = POLLRDHUP},
+                              [SERVER] = {.fd = server}};
+    while (poll(states, 3, -1) < 0 && errno == EINTR)
+        continue;
+    poll(&states[MACHINE], 2, LINGER_MS);
+    shutdown(MACHINE_FD, SHUT_WR);
+    poll(&states[MACHINE], 1, LINGER_MS);
+}
+
+// Runs the server as a child, and kills it when the connection ends. The server may be waiting for
+// the rest of a message from the viewer, or an attacker may control it.
 static int vnc_watchdog(void *name, struct error *err)
 {
     const struct helper_request request = {.kind = &vnc_helper,
@@ -293,10 +310,8 @@ static int vnc_watchdog(void *name, struct error *err)
         r = vnc_await_ready(server.socket, err);
     if (!r)
         r = helper_send(HELPER_SOCKET, "", 1, -1);
-    struct pollfd states[] = {
-        {.fd = MACHINE_FD, .events = POLLRDHUP}, {.fd = VIEWER_FD}, {.fd = server.socket}};
-    while (!r && poll(states, 3, -1) < 0 && errno == EINTR)
-        continue;
+    if (!r)
+        vnc_await_end(server.socket);
     helper_child_close(&server);
     return r;
 }
