@@ -112,10 +112,9 @@ void forwarding_release_ports(const char *directory, const char *name, const cha
     json_auto_t *list = forwards && *forwards ? forwarding_list(directory, NULL) : NULL;
     for (size_t i = 0; i < json_array_size(list); i++) {
         const json_t *nic = json_array_get(list, i);
-        json_auto_t *both = json_sprintf("%s,%s", forwards, json_field_text(nic, "forwards"));
         if (*json_field_text(nic, "cluster_name") &&
             strcmp(json_field_text(nic, "name"), name) != 0 && json_field_flag(nic, "has_ports") &&
-            port_forwards_check_distinct(json_string_value(both), NULL) != 0)
+            port_forwards_overlap(forwards, json_field_text(nic, "forwards")))
             forwarding_ask(directory, nic, FORWARDING_RELEASE);
     }
 }

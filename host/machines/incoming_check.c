@@ -9,6 +9,7 @@
 #include "base/cleanup.h"
 #include "base/files/bounded_read.h"
 #include "base/files/confined_path.h"
+#include "base/json_fields.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "host/machines/forwarding.h"
@@ -396,14 +397,9 @@ static bool incoming_lacks_ports(const struct net_config *net, const struct mach
 // Whether none of the machine's NICs publishes any of these ports.
 static bool incoming_ports_are_free(const struct machine_config *config, const char *ports)
 {
-    for (unsigned i = 0; i < config->net_count; i++) {
-        char both[2 * NET_FORWARDS_SIZE];
-        if (!config->nets[i].forwards)
-            continue;
-        snprintf(both, sizeof(both), "%s,%s", ports, config->nets[i].forwards);
-        if (port_forwards_check_distinct(both, &(struct error){0}) != 0)
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (port_forwards_overlap(ports, config->nets[i].forwards))
             return false;
-    }
     return true;
 }
 
@@ -421,18 +417,23 @@ int incoming_keep_ports(struct machine_config *granted, const struct machine_con
     return r;
 }
 
-static void preview_note_lost_ports(const struct preview *p)
+// Compares the running or the saved configuration with its counterpart on the source. A loss that
+// affects both is only noted once.
+static void preview_note_lost_ports(const struct preview *p, const struct machine_config *config,
+                                    const struct machine_config *source)
 {
-    const struct machine_config *config = &p->description.config;
     char ports[NET_FORWARDS_SIZE];
-    for (unsigned i = 0; i < config->net_count; i++)
-        if (incoming_lacks_ports(&config->nets[i], &p->source, ports))
-            json_array_append_new(
-                p->notes, json_sprintf("net%u will lose its published ports (%s) because %s",
-                                       config->nets[i].number, ports,
-                                       incoming_ports_are_free(config, ports)
-                                           ? "its new network can't publish any"
-                                           : "another NIC now publishes at least one of them"));
+    for (unsigned i = 0; i < config->net_count; i++) {
+        if (!incoming_lacks_ports(&config->nets[i], source, ports))
+            continue;
+        json_auto_t *note = json_sprintf("net%u will lose its published ports (%s) because %s",
+                                         config->nets[i].number, ports,
+                                         incoming_ports_are_free(config, ports)
+                                             ? "its new network can't publish any"
+                                             : "another NIC now publishes at least one of them");
+        if (!json_list_has(p->notes, json_string_value(note)))
+            json_array_append(p->notes, note);
+    }
 }
 
 // A guest's driver reads the MTU only once, and nothing tells the guest of frames that don't fit.
@@ -502,6 +503,10 @@ static void preview_note_failing_start(const struct preview *p, const char *id, 
 static void preview_try_pending(const struct preview *p, const struct machine_config *next)
 {
     struct error why = {0};
+    if (p->request->next_start)
+        preview_note_lost_ports(p, next, p->request->next_start);
+    if (trial_check_distinct(next, &why) != 0)
+        preview_note_failing_start(p, "its NICs", &why);
     for (unsigned i = 0; i < machine_config_nic_count(next); i++) {
         const struct net_config *later = &next->nets[i];
         const struct net_config *now =
@@ -552,7 +557,7 @@ static int preview_complete(struct preview *p, struct error *err)
     }
     preview_note_forwarding(p);
     preview_note_addresses(p);
-    preview_note_lost_ports(p);
+    preview_note_lost_ports(p, config, &p->source);
     preview_note_mtus(p);
     r = next_start_merge(&next, config, request->requested, request->next_start, err);
     if (!r)

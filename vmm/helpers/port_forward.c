@@ -295,6 +295,15 @@ static unsigned port_forwards_find_common(const char *entry, const char *other)
     return a.first > b.first ? a.first : b.first;
 }
 
+bool port_forwards_overlap(const char *forwards, const char *others)
+{
+    for (const char *entry = forwards; entry; entry = port_forwards_next_entry(entry))
+        for (const char *other = others; other; other = port_forwards_next_entry(other))
+            if (port_forwards_find_common(entry, other))
+                return true;
+    return false;
+}
+
 int port_forwards_check_distinct(const char *forwards, struct error *err)
 {
     for (const char *entry = forwards; entry; entry = port_forwards_next_entry(entry)) {

@@ -65,5 +65,7 @@ bool port_forwards_are_marked(int runtime_dir, const char *name);
 bool port_forward_address_covers(const char *outer, const char *inner);
 // Whether two forwards with the same protocol need the same host port.
 bool port_forward_overlaps(const struct port_forward *a, const struct port_forward *b);
+// The same for two lists, either of which may be NULL.
+bool port_forwards_overlap(const char *forwards, const char *others);
 // Returns 0, or -EINVAL with a message if two entries of such a list need the same port.
 int port_forwards_check_distinct(const char *forwards, struct error *err);

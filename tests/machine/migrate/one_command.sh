@@ -141,6 +141,9 @@ says "with its card" 0 "disk0 disk2 net0" query b plugged '[.disks[].id, .nets[]
 run served idle -p 8091:80 -p 8092:81 >/dev/null
 says "the plan warns if --net drops published ports" 0 "*will lose its published ports (tcp=8091:80,*" \
     move served b --net net0=lan --dry-run
+require "the machine gets a second NIC" ferry set served --net user
+says "or gives one of them to another NIC" 0 "*net0 will lose its published ports*another NIC now publishes*" \
+    move served b --net net0=user --net net1=user,tcp=8091:80 --dry-run
 require "a port is unpublished for the next start" ferry set served --unpublish 8092
 require "a NIC gets another rule" move served b --net net0=user,allow=none
 says "and keeps its ports" 0 "tcp=8091:80" query b served '.nets[0].forward[0]'
@@ -148,7 +151,12 @@ require "it restarts" on b ferry restart served --timeout 0
 says "without the unpublished port" 0 "tcp=8091:80" query b served '.nets[0].forward[]'
 on b ferry kill served >/dev/null
 run opened idle --net user >/dev/null
-require "a NIC's first port is pending" eval 'ferry set opened -p 8093:80 && move opened b --net net0=user,allow=none'
+require "a NIC's first port is pending" ferry set opened -p 8093:80
+says "the plan warns if --net drops it" 0 "*will lose its published ports (tcp=8093:80)*" move opened b --net net0=lan --dry-run
+require "a second NIC is added" ferry set opened --net user
+says "or if --net gives it to another NIC" 0 "*next start on the destination will fail*port 8093 would be published twice*" \
+    move opened b --net net1=user,tcp=8093:81 --dry-run
+require "it moves to another network" move opened b --net net0=user,allow=none
 says "and remains pending" 0 "*tcp=8093:80*" on b ferry inspect --next opened
 on b ferry kill opened >/dev/null
 
