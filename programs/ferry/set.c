@@ -14,6 +14,7 @@
 #include "host/machines/host_path.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_trial.h"
+#include "host/machines/next_start.h"
 #include "host/machines/run_record.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
@@ -50,6 +51,7 @@ struct change {
     struct machine_config live_config; // empty if the machine is stopped
     bool is_unnamed;           // there is no saved configuration, so `before` is the live one
     const char *unreleased;    // a device that the guest hasn't released yet, or NULL
+    bool is_accepted;          // only saving `config` remains
     unsigned edited;           // how many of `edits` were sent to the running machine
     unsigned kept_disks;       // one bit for each of `added` that the running machine has already
     unsigned removed, plugged; // devices removed from and added to the running machine so far
@@ -632,7 +634,10 @@ static int set_edit_with_devices(struct machine_config *config, void *opaque, st
         r = set_change_devices(change, err);
     if (!r && change->client && change->set->cpu_time)
         r = machine_client_cpu(change->dir, change->client, change->set->cpu_time, NULL, err);
-    return r ? r : device_record_disks(change->set->common.runtime_dir, &change->set->added, err);
+    if (!r)
+        r = device_record_disks(change->set->common.runtime_dir, &change->set->added, err);
+    change->is_accepted = !r;
+    return r;
 }
 
 static int set_save(struct change *change, struct error *err)
@@ -652,6 +657,16 @@ static int set_save(struct change *change, struct error *err)
                                   change, err);
 }
 
+// Saving can fail after the new configuration is in place, if its directory can't be flushed.
+static bool set_is_saved(const struct change *change)
+{
+    auto_config struct machine_config saved = {0};
+    return change->is_accepted &&
+           saved_machine_read(change->set->common.runtime_dir, change->name, &saved,
+                              &(struct error){0}) == 0 &&
+           !next_start_differences(&saved, &change->config);
+}
+
 static int set_change_machine(struct change *change, struct error *err)
 {
     const int r = set_save(change, err);
@@ -660,6 +675,9 @@ static int set_change_machine(struct change *change, struct error *err)
         janitor_dismiss(&change->janitors[i]);
     if (!r)
         return set_apply(change, err);
+    if (set_is_saved(change))
+        return set_apply(change, err)
+                   ?: error_append(err, ". The change was made, but a host crash could undo it");
     const bool is_undone = set_undo_devices(change);
     machine_files_undo_disks(&change->set->added, change->new_disks);
     set_undo_growth(change);

@@ -2,6 +2,7 @@
 # test: check kvm cpu -- --sample 8
 # test[lost-response]: check kvm -- backup --replay 'fail command ferry ferry-repo sendmsg - 2'
 # test[lost-request]: check kvm -- migrate --replay 'fail machine ferry-machine migrate sendto - 2'
+# test[unflushed]: check kvm -- set --replay 'fail command ferry ferry fsync /a-data/machines/db 2'
 # test[all]: soak kvm cpu limit=14400
 """Runs each everyday command again and again. Each time, one system call fails, or its process is killed before the call.
 
@@ -306,12 +307,6 @@ class Set(Command):
         later = json.loads(self.world.must("inspect --next db").output)
         has_disk = not self.world.runs() or "more.img" in self.world.must("info db").output.split("Pending")[0]
         return later["memory"] in (48 << 20, "48M") and "more.img" in str(later["disks"]) and has_disk
-
-    def repeat(self):
-        # If the directory can't be flushed, the new configuration is already in place (docs/reference/limits.md#commands).
-        if "already attached as disk1" in self.run().errors and not self.is_done():
-            self.world.ferry("set db --remove disk1")
-        return self.is_done()
 
     def check_end(self):
         # The test guest may hang if a disk was taken back while it opened that disk, so it boots again.
