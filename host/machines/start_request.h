@@ -75,7 +75,8 @@ struct start_request {
     // The starter is going to connect to ferry-guest. The process doesn't exit before that, so that
     // the starter learns of an early crash, and kills the machine if the starter never comes.
     bool awaits_client;
-    bool no_command; // a saved machine boots without its saved command (saved_command.h)
+    bool no_command;    // a saved machine boots without its saved command (saved_command.h)
+    bool awaits_shares; // the starter mounts the folders that were added later (added_shares.h)
     // In the machine's process: it only tries the start, and reports here. NULL for a real start.
     struct machine_trial *trial;
 };

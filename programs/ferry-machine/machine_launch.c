@@ -12,6 +12,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/options.h"
+#include "host/machines/added_shares.h"
 #include "host/machines/incoming_check.h"
 #include "host/machines/machine_scope.h"
 #include "host/machines/saved_command.h"
@@ -227,6 +228,20 @@ int machine_launch_with_command(struct machine_config *config, struct start_requ
     return saved_command_start(request->runtime_dir, config->name, err) ? STATUS_FAILED : STATUS_OK;
 }
 
+// A saved command mounts the folders itself before it runs.
+static void machine_launch_mount_shares(const struct machine_config *config,
+                                        const struct start_request *request)
+{
+    struct error err = {0};
+    const bool has_booted =
+        !request->command && !request->offline && !request->snapshot && !request->trial;
+    if (has_booted && !request->awaits_shares && !request->awaits_client &&
+        added_shares_need_mounting(config) &&
+        added_shares_mount_later(request->runtime_dir, config->name, &err) != 0)
+        fprintf(stderr, "warning: cannot mount the shared folders of '%s': %s\n", config->name,
+                err.message);
+}
+
 int machine_launch_saved(const char *name, struct start_request *request, struct error *err)
 {
     struct machine_config config = {0};
@@ -254,6 +269,8 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
             name);
     cpu_settings_note_removed_backend(&config.cpu_time);
     int status = r ? STATUS_FAILED : machine_launch_with_command(&config, request, err);
+    if (status == STATUS_OK)
+        machine_launch_mount_shares(&config, request);
     machine_config_free(&config);
     return status;
 }

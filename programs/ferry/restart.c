@@ -133,7 +133,7 @@ static int restart_stop_and_start(const struct runtime_dir *dir, const char *nam
     restart_warn_of_kill(name, how);
     // Former hosts can't keep forwarding to a NIC whose ports or rules have changed.
     const unsigned former_hosts = forwarding_count_former_hosts(dir->path, name);
-    r = start_machine(&o->common, name, o->no_command, err);
+    r = start_machine(o, name, err);
     forwarding_text_note_loss(dir->path, name, former_hosts);
     return r && is_alive ? restart_fail_after_stop(dir, name, err) : r;
 }

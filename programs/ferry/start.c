@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "host/machines/added_shares.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_scope.h"
 #include "host/machines/machine_spawn.h"
@@ -17,12 +18,9 @@
 #include "programs/ferry/guest/guest_access.h"
 #include "programs/ferry/guest/guest_boot.h"
 #include "programs/ferry/guest/run_command.h"
-#include "programs/ferry/options/set_options.h"
 #include "programs/ferry/start.h"
 #include "programs/ferry/start_at_boot.h"
 #include "programs/ferry/text/output.h"
-
-#define SHARES_WAIT_NS (120 * NSEC_PER_SEC)
 
 struct start_options {
     struct vm_options vm;
@@ -85,6 +83,7 @@ static int start_saved(const struct start_options *o, const char *name, struct e
                                     .opaque = &format,
                                     .force = o->force,
                                     .no_command = o->vm.no_command,
+                                    .awaits_shares = !o->vm.no_wait && !o->at_boot,
                                     .sandbox_off = o->sandbox == SANDBOX_OFF};
     if (o->attach && !o->vm.no_command && saved_command_exists(request.runtime_dir, name))
         return run_command_attach(name, &request);
@@ -125,14 +124,6 @@ static int start_in_cluster(const struct start_options *o, const char *name, str
     return r;
 }
 
-static bool start_has_added_share(const struct machine_config *config)
-{
-    for (unsigned i = 0; i < config->share_count; i++)
-        if (strncmp(config->shares[i].tag, SET_SHARE_PREFIX, strlen(SET_SHARE_PREFIX)) == 0)
-            return true;
-    return false;
-}
-
 void start_mount_added_shares(const struct vm_options *o, const char *name)
 {
     const char *runtime_dir = o->common.runtime_dir;
@@ -142,13 +133,13 @@ void start_mount_added_shares(const struct vm_options *o, const char *name)
     struct error err = {0};
     saved_machine_read(runtime_dir, name, &config, &(struct error){0});
     // A saved command mounts the folders itself before it runs.
-    if (o->no_wait || !config.guest_program || !start_has_added_share(&config) ||
+    if (o->no_wait || !added_shares_need_mounting(&config) ||
         (!o->no_command && saved_command_exists(runtime_dir, name)) ||
         runtime_dir_open(&dir, runtime_dir, NULL) != 0)
         return;
     if (guest_access_open(&access, &o->common, name, &err) ||
         guest_boot_await(access.client, &dir, name, config.kernel ? START_KERNEL : START_FIRMWARE,
-                         SHARES_WAIT_NS, &err))
+                         ADDED_SHARES_WAIT_SECONDS * NSEC_PER_SEC, &err))
         fprintf(stderr,
                 "warning: '%s' started, but its shared folders may not be mounted: %s. To retry, "
                 "run: ferry wait --ready %s\n",
@@ -176,12 +167,9 @@ static int start_one(const struct start_options *o, const char *name,
     return status;
 }
 
-int start_machine(const struct common_options *common, const char *name, bool no_command,
-                  struct error *err)
+int start_machine(const struct vm_options *o, const char *name, struct error *err)
 {
-    const struct start_options options_of_start = {
-        .vm = {.common = *common, .no_command = no_command}};
-    if (start_saved(&options_of_start, name, err) == STATUS_OK)
+    if (start_saved(&(struct start_options){.vm = *o}, name, err) == STATUS_OK)
         return 0;
     return err->code ? -err->code : error_set(err, EIO, "the machine process failed");
 }

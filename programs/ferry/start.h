@@ -14,9 +14,9 @@
                 "added shared folders"),                                                           \
         FLAG_OPTION("wait", struct vm_options, wait, NULL, .letter = 'w', .excludes = "no-wait")
 
-// Starts the machine in the background, and prints its name. Returns 0 or -errno with a message.
-int start_machine(const struct common_options *common, const char *name, bool no_command,
-                  struct error *err);
+// Starts the machine in the background, and prints its name. Unless options->no_wait is set, call
+// start_mount_added_shares() afterward. Returns 0 or -errno with a message.
+int start_machine(const struct vm_options *options, const char *name, struct error *err);
 // Says on standard error what to do if the policy promises a start at boot, but nothing on this
 // host does that.
 void start_note_boot(enum restart_policy policy);

@@ -7,6 +7,7 @@
 #include "base/bytes.h"
 #include "base/crc32c.h"
 #include "host/disks/inventory.h"
+#include "host/machines/added_shares.h"
 #include "host/machines/login.h"
 #include "programs/ferry/port.h"
 #include "programs/ferry/report/set_report.h"
@@ -286,7 +287,8 @@ static int set_options_add_share(struct machine_config *config, const struct sha
     }
     // The guest may still mount a removed folder's tag. So a tag stands for one mount point.
     const char *place = share.mount ?: share.path;
-    snprintf(tag, sizeof(tag), SET_SHARE_PREFIX "%08x", crc32c(!share.mount, place, strlen(place)));
+    snprintf(tag, sizeof(tag), ADDED_SHARE_PREFIX "%08x",
+             crc32c(!share.mount, place, strlen(place)));
     share.tag = tag;
     return machine_config_append_share(config, &share, err);
 }

@@ -8,8 +8,6 @@
 #include "programs/ferry/options/config_options.h"
 #include "vmm/config/device_edit.h"
 
-#define SET_SHARE_PREFIX "share-" // starts the tag of each shared folder that `ferry set` adds
-
 enum { SET_REMOVALS_LIMIT = MACHINE_DISKS_LIMIT + MACHINE_NETS_LIMIT };
 
 struct set_options {

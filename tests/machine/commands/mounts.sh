@@ -25,8 +25,12 @@ ferry set web --share "inner:/srv/it's (\$new" >/dev/null 2>&1
 says "it starts again without a warning" 0 web ferry start web
 says "and has mounted the new folder" 0 inner ferry exec web cat "/srv/it's (\$new/name"
 ferry kill web >/dev/null
+ferry set web --share lock:/srv/later >/dev/null 2>&1
 require "it starts without waiting" ferry start web --no-wait
-check "and mounts that folder without the host's help" await ferry exec web test -e "/srv/it's (\$new/name"
+check "and mounts another new folder in the background" await ferry exec web test -e /srv/later/name
+ferry exec --timeout 2m web sh -c 'touch /run/old; systemctl reboot' >/dev/null 2>&1
+check "after a reboot, it mounts its folders without the host's help" \
+    await ferry exec --timeout 10s web test ! -e /run/old -a -e /srv/later/name -a -e "/srv/it's (\$new/name"
 check "cp waits for ferry-guest, which needs no login as root" ferry cp inner/name root@web:/etc/name
 says "a folder that was removed is no error" 0 "web: ready" ferry wait --ready web
 says "and the login works again" 0 "*anna" ferry ssh web id -un
