@@ -5,6 +5,8 @@
 // test[between]: quick background -- --between --seeds 1000
 // test[sick]: quick background -- --sick --seeds 200
 // test[replicas]: quick background -- --replicas --seeds 400
+// test[unswapped-replica]: quick -- --replicas --from 1000704 --seeds 1
+// test[unswapped-promoted-replica]: quick -- --replicas --from 1002198 --seeds 1
 // test[replicas-old-reads]: check background -- --replicas --old-reads --seeds 400
 // test[replicas-long]: soak background -- --replicas --from 1000000 --seeds 20000
 // test[sick-long]: soak background -- --sick --from 1000000 --seeds 50000
@@ -165,8 +167,8 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
         }
     }
     tap_ok(&tap, !failed, "%lu seeds: no machine twice, all wanted ones in the end", seeds);
-    if (world->replicates)
-        return judge_replica_counts(&tap, &replicas, seeds);
+    if (world->replicates) // a single run can't contain every kind of failover
+        return seeds > 1 ? judge_replica_counts(&tap, &replicas, seeds) : tap_end(&tap);
     tap_ok(&tap, held_back <= 1 + seeds * step / 100,
            "in %lu runs, a copy of the only unfenced member was held back", held_back);
     if (world->sick) {

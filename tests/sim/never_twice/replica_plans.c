@@ -97,14 +97,15 @@ static void replica_plans_start_from_replica(struct world *world, int index,
                                              const struct machine_entry *entry)
 {
     struct replicated *m = &world->replicas->machines[index];
-    const struct owner_record *owner = &entry->owner;
-    const struct host_entry *holder = record_view_host(&world->store, owner->holder.host);
+    struct owner_record owner = entry->owner;
+    replica_assume_swap(&world->store, &owner); // as vm.replica does, to choose where to look
+    const struct host_entry *holder = record_view_host(&world->store, owner.holder.host);
     struct change change;
     struct error err = {0};
     struct machine_record *machine = replica_plans_edit(entry, &change);
     machine_record_set_desired(machine, DESIRED_RUNNING);
     if (replica_choose(&world->store, entry, machine, &change, &err) ||
-        !replica_disks_can_promote(&m->sites[replica_host_index(owner->replica.host)], 0))
+        !replica_disks_can_promote(&m->sites[replica_host_index(owner.replica.host)], 0))
         return;
     world_trace(world, "an operator starts machine %d from its replica", index);
     m->chosen_version = machine->desired_version;
