@@ -342,9 +342,11 @@ static void replica_disks_judge_owner(struct world *world, int machine,
     struct replica_counts *counts = &world->replicas->counts;
     const bool moves = old->holder.host[0] && strcmp(old->holder.host, next->holder.host) != 0;
     const bool was_failing_over = agent_starts_from_replica(entry, old->host);
+    // In a restored cluster, --from-replica may correct the roles. The failover follows later.
+    const bool corrects_roles = old->restored && next->stage == OWNER_ASSIGNED;
     struct machine_entry after = *entry;
     after.owner = *next;
-    if (moves && old->stage == OWNER_ASSIGNED && next->holder.host[0])
+    if (moves && old->stage == OWNER_ASSIGNED && next->holder.host[0] && !corrects_roles)
         replica_disks_judge_failover(
             replica_site_of(world, replica_host_index(next->holder.host), machine), entry);
     else if (moves)
