@@ -154,9 +154,12 @@ int replica_choose(const struct record_view *view, const struct machine_entry *e
 {
     struct machine_entry located = *entry; // borrows the strings
     const struct owner_record *owner = &located.owner;
-    replica_assume_swap(view, &located.owner);
+    const bool swaps = replica_assume_swap(view, &located.owner);
     if (replica_check_reachable(view, &located, err) || replica_check_stopped(view, entry, err))
         return -EBUSY;
+    if (swaps) // the assumption only holds until the fenced host returns
+        change_compare(change, RECORD_HOST_STATUS, entry->owner.replica.host,
+                       record_view_host(view, entry->owner.replica.host)->status.mod);
     change_compare(change, RECORD_OWNER, entry->uuid, owner->mod);
     struct owner_record *next = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
     *next = *owner;

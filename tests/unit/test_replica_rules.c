@@ -165,6 +165,14 @@ START_TEST(a_user_can_only_choose_the_replica_of_a_stopped_machine)
 }
 END_TEST
 
+START_TEST(an_assumed_swap_only_commits_while_the_recorded_replica_is_fenced)
+{
+    play((struct fact[FACTS]){SET(owner.restored, true), SET(hosts[REPLICA].status.fenced, true)});
+    ck_assert_int_eq(replica_choose(&view, &entry, &entry.machine, &change, &err), 0);
+    ck_assert(compares(RECORD_HOST_STATUS, world.hosts[REPLICA].status.mod));
+}
+END_TEST
+
 static const struct {
     bool is_exact, accepts_any_epoch;
     struct fact facts[FACTS];
@@ -381,6 +389,7 @@ int main(void)
                         COUNT(takeovers));
     tcase_add_loop_test(tests, a_user_can_only_choose_the_replica_of_a_stopped_machine, 0,
                         COUNT(choices));
+    tcase_add_test(tests, an_assumed_swap_only_commits_while_the_recorded_replica_is_fenced);
     tcase_add_loop_test(tests, only_an_exact_replica_continues_the_branch, 0, COUNT(starts));
     tcase_add_loop_test(tests, only_the_assigned_host_starts_from_its_replica, 0,
                         COUNT(assignments));
