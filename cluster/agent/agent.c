@@ -238,6 +238,9 @@ static enum agent_action commit_requested_end(struct step *s)
     s->machine->failures = 0;
     if (!next || !next->status.mod || next->host.draining || !host_health_of(next).takes_machines)
         return action;
+    // A migration's switch, or the return to its source, may have moved the disks since the trial.
+    if (owner->holder.host[0] && strcmp(owner->holder.host, next->name) != 0)
+        return action;
     if (strcmp(next->name, s->self->host) != 0)
         change_compare(s->change, RECORD_HOST_STATUS, next->name, next->status.mod);
     change_compare(s->change, RECORD_HOST, next->name, next->host.mod);

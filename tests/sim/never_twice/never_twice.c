@@ -2,6 +2,8 @@
 // test[old-reads]: quick background -- --old-reads --seeds 600
 // test[losses]: quick background -- --losses --seeds 600
 // test[lost-registration]: quick -- --losses --from 41709 --seeds 1
+// test[restart-after-switch]: quick -- --from 1005150 --seeds 1
+// test[restart-after-return]: quick -- --from 1005410 --seeds 1
 // test[between]: quick background -- --between --seeds 1000
 // test[sick]: quick background -- --sick --seeds 200
 // test[replicas]: quick background -- --replicas --seeds 400
@@ -167,8 +169,10 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
         }
     }
     tap_ok(&tap, !failed, "%lu seeds: no machine twice, all wanted ones in the end", seeds);
-    if (world->replicates) // a single run can't contain every kind of failover
-        return seeds > 1 ? judge_replica_counts(&tap, &replicas, seeds) : tap_end(&tap);
+    if (seeds == 1) // a pinned seed can't cover all the cases that are counted below
+        return tap_end(&tap);
+    if (world->replicates)
+        return judge_replica_counts(&tap, &replicas, seeds);
     tap_ok(&tap, held_back <= 1 + seeds * step / 100,
            "in %lu runs, a copy of the only unfenced member was held back", held_back);
     if (world->sick) {
