@@ -381,6 +381,7 @@ static void arbiter_sees(struct host *host, struct request *request)
                            .ask = request->ask,
                            .process_number = request->process_number,
                            .generation = host->agent.part.generation};
+    strcpy(next.migration_id, process->migration_id);
     request->view.time_ms = host_time_ms(host);
     enum switch_decision decision =
         arbiter_step(&request->view, entry, process->epoch, process->migration_id, role,
@@ -394,7 +395,9 @@ static void arbiter_sees(struct host *host, struct request *request)
 static void arbiter_committed(struct host *host, const struct request *request)
 {
     struct process *process = &host->world->processes[request->process];
-    if (process->number != request->process_number)
+    // Like migration.decide, reject a late answer if the process has moved on to another migration.
+    if (process->number != request->process_number ||
+        strcmp(process->migration_id, request->migration_id) != 0)
         return;
     process_answer(process, request->ask, arbiter_outcome(request->ask, request->outcome));
 }

@@ -6,6 +6,7 @@
 // test[restart-after-return]: quick -- --from 1005410 --seeds 1
 // test[between]: quick background -- --between --seeds 1000
 // test[sick]: quick background -- --sick --seeds 200
+// test[late-decision]: quick -- --sick --from 1028894 --seeds 1
 // test[replicas]: quick background -- --replicas --seeds 400
 // test[unswapped-replica]: quick -- --replicas --from 1000704 --seeds 1
 // test[unswapped-promoted-replica]: quick -- --replicas --from 1002198 --seeds 1
