@@ -174,11 +174,12 @@ int whole_file_end(struct whole_file *file, int error, struct error *err)
         unlinkat(file->directory, basename(file->partial), 0);
     fclose(file->stream);
     close(file->directory);
-    if (!error && !r)
-        r = sync_directory_of(file->path);
     if (error)
         return error;
     if (r)
         return error_set_errno(err, -r, "cannot write '%s'", file->path);
-    return 0;
+    r = sync_directory_of(file->path);
+    return r ? error_set(err, WHOLE_FILE_UNFLUSHED, "cannot flush '%s' to disk: %s", file->path,
+                         strerror(-r))
+             : 0;
 }

@@ -25,6 +25,8 @@ int whole_file_check_path(const char *path, struct error *err);
 // is for the message, such as "snapshot". So a slip of the user doesn't replace a disk. The
 // path's directory must be resolved (confined_path.h).
 int whole_file_check_kind(const char *path, const char *magic, const char *kind, struct error *err);
+// The errno for a file that has its name already, but whose directory couldn't be flushed.
+enum { WHOLE_FILE_UNFLUSHED = ENOTRECOVERABLE };
 // Ends the file. If `error` is 0, the file gets its name; returns 0, or -errno with a message.
 // Otherwise removes the partial file and returns `error`.
 int whole_file_end(struct whole_file *file, int error, struct error *err);

@@ -143,9 +143,9 @@ void byte_pump_run(const struct byte_pump_end ends[2], int stop)
             (steps[0] == WAITS && steps[1] == WAITS && !byte_pump_wait(ends, flows, stop)))
             break;
     }
-    // A failed write can reveal that an end has closed before its last bytes have been read.
+    // A failed write can reveal that a socket has closed before its last bytes have been read.
     for (int i = 0; i < 2; i++)
-        while (steps[!i] == CLOSED && !flow_is_empty(&flows[!i]) &&
+        while (ends[i].in == ends[i].out && steps[!i] == CLOSED && !flow_is_empty(&flows[!i]) &&
                !byte_pump_is_ready(stop, POLLIN | POLLRDHUP) &&
                byte_pump_step(ends, flows, i) == MOVED)
             continue;

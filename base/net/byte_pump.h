@@ -15,7 +15,9 @@ struct byte_pump_end {
 
 // Returns when one end has closed its stream, and the other one has all of it, or when `stop` can
 // be read or is closed (-1: never). From a socket that only sends no more, the pump continues in
-// the other direction. The descriptors and sessions stay the caller's.
+// the other direction. If a socket closes with data still unread, its last bytes are only passed on
+// as far as the other end takes them without blocking. The descriptors and sessions stay the
+// caller's.
 void byte_pump_run(const struct byte_pump_end ends[2], int stop);
 // Connects standard input and output to a socket.
 void byte_pump_stdio(int fd);

@@ -238,7 +238,7 @@ static enum agent_action commit_requested_end(struct step *s)
     s->machine->failures = 0;
     if (!next || !next->status.mod || next->host.draining || !host_health_of(next).takes_machines)
         return action;
-    // A migration's switch, or the return to its source, may have moved the disks since the trial.
+    // A migration may have moved the disks since the trial, or returned them to its source.
     if (owner->holder.host[0] && strcmp(owner->holder.host, next->name) != 0)
         return action;
     if (strcmp(next->name, s->self->host) != 0)

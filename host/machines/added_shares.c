@@ -1,6 +1,5 @@
 #include "host/machines/added_shares.h"
 
-#include <stdio.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -17,13 +16,10 @@ bool added_shares_need_mounting(const struct machine_config *config)
 
 int added_shares_mount_later(const char *runtime_dir, const char *name, struct error *err)
 {
-    char program[PATH_MAX], timeout[32];
+    char program[PATH_MAX];
     if (own_program_find("ferry", "mounts shared folders", program, err) != 0)
         return -err->code;
-    snprintf(timeout, sizeof(timeout), "--timeout=%ds", ADDED_SHARES_WAIT_SECONDS);
-    const char *const arguments[] = {program,     "wait", "--ready",
-                                     timeout,     name,   runtime_dir ? "--runtime-dir" : NULL,
-                                     runtime_dir, NULL};
+    const char *const arguments[] = {program, MOUNT_PROGRAM, runtime_dir ?: "", name, NULL};
     const pid_t r =
         process_spawn(&(struct process_spawn){.program = program,
                                               .arguments = arguments,

@@ -426,11 +426,11 @@ static void preview_note_lost_ports(const struct preview *p, const struct machin
     for (unsigned i = 0; i < config->net_count; i++) {
         if (!incoming_lacks_ports(&config->nets[i], source, ports))
             continue;
-        json_auto_t *note = json_sprintf("net%u will lose its published ports (%s) because %s",
-                                         config->nets[i].number, ports,
-                                         incoming_ports_are_free(config, ports)
-                                             ? "its new network can't publish any"
-                                             : "another NIC now publishes at least one of them");
+        json_auto_t *note = json_sprintf(
+            "net%u will lose its published ports (%s) because %s", config->nets[i].number, ports,
+            machine_files_can_publish(&config->nets[i])
+                ? "--net assigns one of its current ports to another NIC"
+                : "its new network can't publish any");
         if (!json_list_has(p->notes, json_string_value(note)))
             json_array_append(p->notes, note);
     }
@@ -546,6 +546,8 @@ static int preview_complete(struct preview *p, struct error *err)
     }
     int r = grants_apply(request->grants, &p->description.offer, &p->source, config, "the machine",
                          "migrate", err);
+    if (!r)
+        r = trial_check_distinct(config, err);
     if (r)
         return r;
     // Only now does a NIC on another network have the address that it keeps.

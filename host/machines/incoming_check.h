@@ -11,8 +11,8 @@
 // start a machine afterwards.
 json_t *incoming_check_preview(struct start_request *request, const json_t *config_json,
                                const json_t *preview);
-// Copies each NIC's published ports from `source`, unless the NIC specifies its own or its network
-// can't publish them.
+// Copies each NIC's published ports from `source`, unless the NIC specifies its own, its network
+// can't publish them, or another NIC now publishes one of them.
 int incoming_keep_ports(struct machine_config *granted, const struct machine_config *source,
                         struct error *err);
 // Checks that the machine can publish its ports.

@@ -16,7 +16,7 @@ save_shares() {
         mount_functions
         echo 'each_share() { list_shares | LC_ALL=C sort -k 2 | while read -r tag place; do $1 "$tag" "$place"; done; }'
         echo mount_shares
-    } >$saved.new && sync $saved.new && mv $saved.new $saved && sync ${saved%/*}
+    } >$saved.$$ && sync $saved.$$ && mv $saved.$$ $saved && sync ${saved%/*}
 }
 
 # The seed is missing the folders that were added later. Outer folders are mounted first.

@@ -154,6 +154,19 @@ static void machine_launch_record_backing(const struct machine_config *config)
             backing_record_check_disk(&config->disks[i], BACKING_CREATE, &(struct error){0});
 }
 
+static void machine_launch_mount_shares(const struct machine_config *config,
+                                        const struct start_request *request)
+{
+    struct error err = {0};
+    // With `awaits_client`, a command is about to run, and mounts the folders first.
+    if (request->offline || request->snapshot || request->awaits_shares || request->awaits_client)
+        return;
+    if (added_shares_need_mounting(config) &&
+        added_shares_mount_later(request->runtime_dir, config->name, &err) != 0)
+        fprintf(stderr, "warning: cannot mount the shared folders of '%s': %s\n", config->name,
+                err.message);
+}
+
 int machine_launch(struct machine_config *config, struct start_request *request, struct error *err)
 {
     int ends[2], failure = start_failure_status(config);
@@ -193,6 +206,8 @@ int machine_launch(struct machine_config *config, struct start_request *request,
     close(ends[0]);
     if (request->trial)
         machine_launch_await_trial();
+    else if (status == STATUS_OK && request->again)
+        machine_launch_mount_shares(config, request);
     return status;
 }
 
@@ -228,20 +243,6 @@ int machine_launch_with_command(struct machine_config *config, struct start_requ
     return saved_command_start(request->runtime_dir, config->name, err) ? STATUS_FAILED : STATUS_OK;
 }
 
-// A saved command mounts the folders itself before it runs.
-static void machine_launch_mount_shares(const struct machine_config *config,
-                                        const struct start_request *request)
-{
-    struct error err = {0};
-    const bool has_booted =
-        !request->command && !request->offline && !request->snapshot && !request->trial;
-    if (has_booted && !request->awaits_shares && !request->awaits_client &&
-        added_shares_need_mounting(config) &&
-        added_shares_mount_later(request->runtime_dir, config->name, &err) != 0)
-        fprintf(stderr, "warning: cannot mount the shared folders of '%s': %s\n", config->name,
-                err.message);
-}
-
 int machine_launch_saved(const char *name, struct start_request *request, struct error *err)
 {
     struct machine_config config = {0};
@@ -269,8 +270,6 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
             name);
     cpu_settings_note_removed_backend(&config.cpu_time);
     int status = r ? STATUS_FAILED : machine_launch_with_command(&config, request, err);
-    if (status == STATUS_OK)
-        machine_launch_mount_shares(&config, request);
     machine_config_free(&config);
     return status;
 }

@@ -4,6 +4,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/files/whole_file.h"
 #include "base/process/janitor.h"
 #include "base/text/message.h"
 #include "devices/block/block_overlay.h"
@@ -14,7 +15,6 @@
 #include "host/machines/host_path.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_trial.h"
-#include "host/machines/next_start.h"
 #include "host/machines/run_record.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
@@ -657,16 +657,6 @@ static int set_save(struct change *change, struct error *err)
                                   change, err);
 }
 
-// Saving can fail after the new configuration is in place, if its directory can't be flushed.
-static bool set_is_saved(const struct change *change)
-{
-    auto_config struct machine_config saved = {0};
-    return change->is_accepted &&
-           saved_machine_read(change->set->common.runtime_dir, change->name, &saved,
-                              &(struct error){0}) == 0 &&
-           !next_start_differences(&saved, &change->config);
-}
-
 static int set_change_machine(struct change *change, struct error *err)
 {
     const int r = set_save(change, err);
@@ -675,9 +665,9 @@ static int set_change_machine(struct change *change, struct error *err)
         janitor_dismiss(&change->janitors[i]);
     if (!r)
         return set_apply(change, err);
-    if (set_is_saved(change))
+    if (r == -WHOLE_FILE_UNFLUSHED && change->is_accepted)
         return set_apply(change, err)
-                   ?: error_append(err, ". The change was made, but a host crash could undo it");
+                   ?: error_append(err, "The change was made, but a host crash could undo it");
     const bool is_undone = set_undo_devices(change);
     machine_files_undo_disks(&change->set->added, change->new_disks);
     set_undo_growth(change);

@@ -1,6 +1,7 @@
 // ferry start: starts machines that have stopped
 #include <stdio.h>
 #include <string.h>
+#include <syslog.h>
 #include <unistd.h>
 
 #include "base/clock.h"
@@ -21,6 +22,8 @@
 #include "programs/ferry/start.h"
 #include "programs/ferry/start_at_boot.h"
 #include "programs/ferry/text/output.h"
+
+#define SHARES_WAIT_NS (120 * NSEC_PER_SEC)
 
 struct start_options {
     struct vm_options vm;
@@ -124,28 +127,50 @@ static int start_in_cluster(const struct start_options *o, const char *name, str
     return r;
 }
 
+// Returns 0, or -errno with a message that says how to retry.
+static int start_mount_shares(const struct common_options *common, const char *name,
+                              uint64_t limit_ns, struct error *err)
+{
+    auto_config struct machine_config config = {0};
+    struct runtime_dir dir;
+    struct guest_access access;
+    int r = saved_machine_read(common->runtime_dir, name, &config, err)
+                ?: runtime_dir_open(&dir, common->runtime_dir, err);
+    if (r)
+        return r;
+    r = guest_access_open(&access, common, name, err)
+            ?: guest_boot_await(access.client, &dir, name,
+                                config.kernel ? START_KERNEL : START_FIRMWARE, limit_ns, err);
+    guest_access_close(&access);
+    runtime_dir_close(&dir);
+    if (!r)
+        return 0;
+    error_prefix(err, "'%s' started, but its shared folders may not be mounted", name);
+    return error_append(err, "To retry, run: ferry wait --ready %s", name);
+}
+
 void start_mount_added_shares(const struct vm_options *o, const char *name)
 {
     const char *runtime_dir = o->common.runtime_dir;
     auto_config struct machine_config config = {0};
-    struct runtime_dir dir;
-    struct guest_access access;
     struct error err = {0};
     saved_machine_read(runtime_dir, name, &config, &(struct error){0});
     // A saved command mounts the folders itself before it runs.
     if (o->no_wait || !added_shares_need_mounting(&config) ||
-        (!o->no_command && saved_command_exists(runtime_dir, name)) ||
-        runtime_dir_open(&dir, runtime_dir, NULL) != 0)
+        (!o->no_command && saved_command_exists(runtime_dir, name)))
         return;
-    if (guest_access_open(&access, &o->common, name, &err) ||
-        guest_boot_await(access.client, &dir, name, config.kernel ? START_KERNEL : START_FIRMWARE,
-                         ADDED_SHARES_WAIT_SECONDS * NSEC_PER_SEC, &err))
-        fprintf(stderr,
-                "warning: '%s' started, but its shared folders may not be mounted: %s. To retry, "
-                "run: ferry wait --ready %s\n",
-                name, err.message, name);
-    guest_access_close(&access);
-    runtime_dir_close(&dir);
+    if (start_mount_shares(&o->common, name, SHARES_WAIT_NS, &err) != 0)
+        fprintf(stderr, "warning: %s\n", err.message);
+}
+
+int start_mount_in_background(const char *runtime_dir, const char *name)
+{
+    struct error err = {0};
+    if (start_mount_shares(&(struct common_options){.runtime_dir = runtime_dir}, name, 0, &err) ==
+        0)
+        return STATUS_OK;
+    syslog(LOG_DAEMON | LOG_WARNING, "%s", err.message);
+    return STATUS_FAILED;
 }
 
 // Adds the name to `started` if the machine now boots in the background.

@@ -23,3 +23,5 @@ void start_note_boot(enum restart_policy policy);
 // If `ferry set` has added a shared folder to a machine that just started, waits for the guest to
 // boot and mounts the folder, which the seed doesn't list. Prints a warning if that fails.
 void start_mount_added_shares(const struct vm_options *options, const char *name);
+// The entry point of MOUNT_PROGRAM (host/machines/added_shares.h). Returns the exit status.
+int start_mount_in_background(const char *runtime_dir, const char *name);

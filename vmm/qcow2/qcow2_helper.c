@@ -275,6 +275,7 @@ static void qcow2_server_answer(const struct qcow2_server *server, uint32_t seri
                                       .serial = serial,
                                       .size = server->task->size};
     message_format(answer.message, sizeof(answer.message), "%s", outcome->message);
+    // If this fails, the request times out. Exiting instead would take the guest's disk away.
     helper_send(HELPER_SOCKET, &answer, sizeof(answer), -1);
 }
 

@@ -246,7 +246,8 @@ static void vnc_serve(struct vnc_server *server, int fd)
             return;
         if (states[0].revents)
             server->rfbProcessClientMessage(viewer);
-        if (!(states[0].revents & POLLHUP)) // a failed write would discard the remaining input
+        // Input comes first, because a failed write would discard it.
+        if (poll(states, 1, 0) == 0)
             server->rfbUpdateClient(viewer);
     }
 }
@@ -279,8 +280,9 @@ static int vnc_await_ready(int helper, struct error *err)
     return *text ? error_set(err, EIO, "%s", text) : 0;
 }
 
-// Returns when the machine, the viewer or the server has gone. Scripts disconnect right after their
-// last keystroke, so the server and then the machine get some time to read the remaining input.
+// Returns when the machine or the viewer disconnects, or the server exits. Scripts disconnect right
+// after their last keystroke, so the server and then the machine get some time to read the
+// remaining input.
 static void vnc_await_end(int server)
 {
     enum { VIEWER, MACHINE, SERVER };

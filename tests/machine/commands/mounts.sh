@@ -28,6 +28,7 @@ ferry kill web >/dev/null
 ferry set web --share lock:/srv/later >/dev/null 2>&1
 require "it starts without waiting" ferry start web --no-wait
 check "and mounts another new folder in the background" await ferry exec web test -e /srv/later/name
+await eval '! pgrep -f "__mount .* web" >/dev/null'
 ferry exec --timeout 2m web sh -c 'touch /run/old; systemctl reboot' >/dev/null 2>&1
 check "after a reboot, it mounts its folders without the host's help" \
     await ferry exec --timeout 10s web test ! -e /run/old -a -e /srv/later/name -a -e "/srv/it's (\$new/name"

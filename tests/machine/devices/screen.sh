@@ -62,7 +62,7 @@ changed=$(viewer picture="$work/vnc.ppm" type=vnc scancode=0x10 change | sed -n 
 check "its characters and scancodes arrive" await shows a pc '{X-lvncq'
 check "it gets only the part that has changed ($changed pixels)" [ "${changed:-0}" -gt 0 -a "${changed:-0}" -le $((640 * 48)) ]
 for key in 1 2 3 4; do
-    viewer type="-$key" >/dev/null
+    viewer request type="-$key" >/dev/null
     require "keys arrive from a viewer that disconnects right after them ($key)" await shows a pc "vncq.*-$key"
 done
 viewer picture="$work/vnc.ppm" wait >"$work/viewer.log" &

@@ -7,6 +7,7 @@ The environment has the password (VNC_PASSWORD), and the CA of a server with TLS
   scancode=N      presses a key by the extension for scancodes, which the server must have agreed to
   hold=KEYSYM     presses a key, and doesn't release it
   change          waits for a change, and prints how many pixels the server has sent for it
+  request         requests one pixel, and doesn't read the response
   ask=WxH         asks the guest for that size
   size=WxH        waits until the screen has that size
   stall           sends a long message so slowly that it never ends, prints "connected", and waits as below
@@ -157,6 +158,8 @@ def main(place, *steps):
             viewer.send("BB2xI", 4, 1, int(value, 0))
         elif step == "change":
             print("changed", viewer.update(1))
+        elif step == "request":
+            viewer.send("BBHHHH", 3, 0, 0, 0, 1, 1)
         elif step == "ask":
             viewer.ask_for_size(*map(int, value.split("x")))
         elif step == "size":

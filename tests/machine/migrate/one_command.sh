@@ -142,8 +142,10 @@ run served idle -p 8091:80 -p 8092:81 >/dev/null
 says "the plan warns if --net drops published ports" 0 "*will lose its published ports (tcp=8091:80,*" \
     move served b --net net0=lan --dry-run
 require "the machine gets a second NIC" ferry set served --net user
-says "or gives one of them to another NIC" 0 "*net0 will lose its published ports*another NIC now publishes*" \
+says "or gives one of them to another NIC" 0 "*net0 will lose its published ports*to another NIC*" \
     move served b --net net0=user --net net1=user,tcp=8091:80 --dry-run
+says "two NICs can't get the same port" 1 "*port 8094 would be published twice*" \
+    move served b --net net0=user,tcp=8094:80 --net net1=user,tcp=8094:81
 require "a port is unpublished for the next start" ferry set served --unpublish 8092
 require "a NIC gets another rule" move served b --net net0=user,allow=none
 says "and keeps its ports" 0 "tcp=8091:80" query b served '.nets[0].forward[0]'

@@ -227,7 +227,7 @@ struct request {
     int host, machine, process;
     uint32_t generation, process_number;
     enum arbiter_ask ask;
-    char migration_id[UUID_TEXT_SIZE]; // that a REQUEST_ARBITER decides
+    char migration_id[UUID_TEXT_SIZE]; // for REQUEST_ARBITER: the migration being decided
     bool reads;
     uint64_t sent_at; // by its host's clock
     bool takes;       // it starts a machine or fences a host
