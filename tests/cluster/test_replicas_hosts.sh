@@ -119,6 +119,7 @@ fi
 power_off 3
 mv "$work/data3" "$work/old3" && host_boot 3
 joins_as_witness() { on 3 cluster join "$(on 1 cluster token --quiet)@$(member_address 1)" --role witness; }
+await eval '! on 3 cluster status 2>&1 | grep -q "no active socket"'
 says "a reinstalled witness doesn't get a second vote" 1 "*same name*ferry cluster remove*" joins_as_witness
 require "it joins once the old one is removed" eval 'await quiet on 1 cluster remove h3 && joins_as_witness'
 require "and restores the cluster's tolerance" await eval 'on 1 cluster status | grep -q "tolerates 1 failure"'
