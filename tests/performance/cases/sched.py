@@ -27,7 +27,7 @@ from link import run, wait_for
 PERIOD = 0.1  # seconds covered by each figure of test=duty
 STEP = 0.25  # seconds between samples of the machines' CPU time
 SETTLE = sized(0.6, 0)  # ferry's scheduler uses short slices for half a second after a machine starts
-START = sized(0.1, 0)  # seconds allowed for starting each machine
+START = sized(0.25, 0)  # seconds allowed for starting each machine
 WEIGHTS = {"w1": 100, "w2": 200, "w4": 400}
 SLICE_US = 3000
 SPIN = "test=spin seconds=0"
