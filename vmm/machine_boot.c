@@ -166,7 +166,12 @@ static int boot_kernel(struct machine *m, struct error *err)
     r = boot_image_check_sizes(kernel.size, initrd.size, guest_memory_size(&m->ram.memory), err);
     if (r < 0)
         return error_prefix(err, "cannot load kernel '%s'", kernel.path);
-    return machine_boot_read_and_load(m, kernel, initrd, m->config.append, err);
+    // Without firmware, the guest only needs the SMBIOS tables to find its shared folders.
+    const struct smbios_config smbios = {
+        .uuid = &m->config.uuid, .shares = m->config.shares, .share_count = m->config.share_count};
+    if (smbios.share_count)
+        r = smbios_tables_write(&m->ram.memory, &smbios, err);
+    return r ? r : machine_boot_read_and_load(m, kernel, initrd, m->config.append, err);
 }
 
 // ---- the first start from an image ----

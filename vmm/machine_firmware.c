@@ -160,7 +160,9 @@ struct smbios_config machine_firmware_smbios(const struct machine *m)
     return (struct smbios_config){.uuid = &m->config.uuid,
                                   .oem_strings = m->config.oem_strings,
                                   .oem_string_count = m->config.oem_string_count,
-                                  .last_oem_string = m->config.secret_oem_string};
+                                  .last_oem_string = m->config.secret_oem_string,
+                                  .shares = m->config.shares,
+                                  .share_count = m->config.share_count};
 }
 
 // Lists all disks, so that firmware doesn't try the network before the second one.

@@ -14,7 +14,6 @@
 #include "base/files/file_range.h"
 #include "base/text/base64.h"
 #include "base/text/hex.h"
-#include "base/text/shell.h"
 #include "devices/net/net_mac.h"
 #include "host/images/iso9660.h"
 
@@ -119,10 +118,8 @@ static json_t *make_configuration(const struct seed *seed)
     json_t *configuration = json_pack(
         "{s:{s:s, s:s}, s:b, s:s}", "user", "name", seed->user, "primary_group", seed->user,
         "disable_root", strcmp(seed->user, "root") != 0, "manage_etc_hosts", "localhost");
-    // To print the fingerprints, cloud-init would create .ssh in a folder that is mounted at a
-    // home.
-    if (seed->share_count)
-        json_object_set_new(configuration, "no_ssh_fingerprints", json_true());
+    // To print the fingerprints, cloud-init would create .ssh in a shared home directory.
+    json_object_set_new(configuration, "no_ssh_fingerprints", json_true());
     if (seed->host_key)
         json_object_set_new(configuration, "ssh_keys",
                             json_pack("{s:s, s:s}", "ed25519_private", seed->host_key,
@@ -130,33 +127,12 @@ static json_t *make_configuration(const struct seed *seed)
     return configuration;
 }
 
-// Appends `text` as one word of a shell's command, with `before` in front of it. The guest's
-// scripts search the seed for these words, including their quotes.
-static void seed_add_word(FILE *script, const char *before, const char *text)
+// The script that runs in every boot. It mounts the shared folders, and starts ferry-guest.
+static json_t *make_boot_script(const struct seed *seed)
 {
-    fputs(before, script);
-    shell_print_quoted(script, text);
-}
-
-// Returns NULL if memory is exhausted.
-static char *make_mount_script(const struct seed *seed)
-{
-    char *text = NULL;
-    size_t length;
-    FILE *script = open_memstream(&text, &length);
-    if (!script)
-        return NULL;
-    fprintf(script, "%seach_share() {\n", seed_shares_script);
-    for (unsigned i = 0; i < seed->share_count; i++) {
-        seed_add_word(script, "    $1 ", seed->shares[i].tag);
-        seed_add_word(script, " ", seed->shares[i].path);
-        fputc('\n', script);
-    }
-    fputs("}\nmount_shares\n", script);
-    if (fclose(script) == 0)
-        return text;
-    free(text);
-    return NULL;
+    if (!seed->has_program)
+        return json_sprintf("%smount_shares\n", seed_shares_script);
+    return json_sprintf("%s%sstart %s\n", seed_shares_script, seed_program_script(), seed->user);
 }
 
 static json_t *make_vendor_data(const struct seed *seed)
@@ -166,22 +142,11 @@ static json_t *make_vendor_data(const struct seed *seed)
     char machine_id[2 * sizeof(seed->uuid.bytes) + 1] = "";
     if (seed->is_of_clone)
         hex_format(seed->uuid.bytes, sizeof(seed->uuid.bytes), machine_id);
-    json_auto_t *parts =
-        json_pack("[{s:s, s:s}, {s:s, s:s+++++}]", "type", "text/cloud-config", "content", text,
-                  "type", "text/cloud-boothook", "content", seed_login_script, "prepare_login ",
-                  seed->user, " ", machine_id, seed->inherits_user_data ? " inherited\n" : "\n");
-    if (seed->has_program &&
-        json_array_append_new(parts,
-                              json_pack("{s:s, s:s+++}", "type", "text/cloud-boothook", "content",
-                                        seed_program_script(), "start ", seed->user, "\n")) != 0)
-        return NULL;
-    if (!seed->share_count)
-        return json_incref(parts);
-    auto_free char *mounts = make_mount_script(seed);
-    json_t *part = json_pack("{s:s, s:s?}", "type", "text/cloud-boothook", "content", mounts);
-    if (mounts && json_array_append_new(parts, part) == 0)
-        return json_incref(parts);
-    return NULL;
+    return json_pack("[{s:s, s:s}, {s:s, s:s+++++}, {s:s, s:o}]", "type", "text/cloud-config",
+                     "content", text, "type", "text/cloud-boothook", "content", seed_login_script,
+                     "prepare_login ", seed->user, " ", machine_id,
+                     seed->inherits_user_data ? " inherited\n" : "\n", "type",
+                     "text/cloud-boothook", "content", make_boot_script(seed));
 }
 
 // ---- the file system ----
@@ -251,6 +216,15 @@ int seed_write(const struct seed *seed, const char *path, struct error *err)
     return image
                ? seed_write_image(path, image, length, err)
                : error_set(err, ENOMEM, "cannot create cloud-init seed '%s': out of memory", path);
+}
+
+bool seed_has_fixed_shares(const char *path)
+{
+    auto_close int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
+    auto_free char *data = NULL;
+    if (fd < 0 || iso9660_read(fd, "vendor-data", SEED_USER_DATA_LIMIT, &data, &(size_t){0}) != 0)
+        return false;
+    return data && strstr(data, "prepare_login") && !strstr(data, "io.ferry.share:");
 }
 
 int seed_write_early_script(const char *script, const char *path, struct error *err)

@@ -27,12 +27,6 @@ struct seed_network {
     bool optional; // the boot needn't wait for this NIC's address. It waits for at least one NIC
 };
 
-// A file system of the host (virtiofs), which the guest mounts at each boot.
-struct seed_share {
-    const char *tag;
-    const char *path; // the mount point; without control characters
-};
-
 struct seed {
     const char *name;        // the machine's name, from which the host name is derived
     struct uuid uuid;        // cloud-init runs its setup again if this changes
@@ -42,8 +36,6 @@ struct seed {
     const char *host_key, *public_host_key;
     const struct seed_network *networks;
     unsigned network_count;
-    const struct seed_share *shares;
-    unsigned share_count;
     const void *user_data; // NULL for none
     size_t user_data_length;
     // The disk has another machine's /etc/machine-id, which cloud-init would keep. The UUID
@@ -68,6 +60,10 @@ int seed_check_user_data(const void *text, size_t length, struct error *err);
 // Writes the seed to a new file, which only its owner can read: it contains the host key. Returns
 // 0, or -errno with a message and without a file.
 int seed_write(const struct seed *seed, const char *path, struct error *err);
+
+// Whether ferry 0.4.0 wrote this seed. Such a seed has a fixed list of shared folders, so its
+// guest doesn't mount folders that were added later.
+bool seed_has_fixed_shares(const char *path);
 
 // Writes a seed for a machine without a network that only runs this script, in one of cloud-init's
 // formats, as early as possible.

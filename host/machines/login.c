@@ -260,21 +260,6 @@ unsigned login_list_networks(const struct machine_config *config, struct seed_ne
     return count;
 }
 
-static int login_compare_mounts(const void *a, const void *b)
-{
-    const struct seed_share *first = a, *second = b;
-    return strcmp(first->path, second->path);
-}
-
-// A folder is mounted before those inside it.
-static unsigned list_shares(const struct machine_config *config, struct seed_share *shares)
-{
-    for (unsigned i = 0; i < config->share_count; i++)
-        shares[i] = (struct seed_share){config->shares[i].tag, config->shares[i].mount};
-    qsort(shares, config->share_count, sizeof(*shares), login_compare_mounts);
-    return config->share_count;
-}
-
 int login_add_credentials(struct machine_config *config, const struct seed *seed,
                           const char *directory, struct error *err)
 {
@@ -358,7 +343,6 @@ static int login_write_seed(struct machine_config *config, const struct login_fi
                             struct error *err)
 {
     struct seed_network networks[MACHINE_NETS_LIMIT];
-    struct seed_share shares[MACHINE_SHARES_LIMIT];
     auto_free char *user_data = NULL;
     size_t length = 0;
     int r =
@@ -378,8 +362,6 @@ static int login_write_seed(struct machine_config *config, const struct login_fi
                               .public_host_key = files->public_host_key,
                               .networks = networks,
                               .network_count = login_list_networks(config, networks),
-                              .shares = shares,
-                              .share_count = list_shares(config, shares),
                               .user_data = has_data ? user_data : NULL,
                               .inherits_user_data = options->original_seed != NULL,
                               .user_data_length = length,

@@ -30,8 +30,7 @@
 //                no deadline, and `deadline_ns`, if set, only limits its start.
 //   runtime_dir, command, foreground, boot_files, name, load_whole, keep_clock, force, save, again,
 //   is_clone, offline, record, observer, expected, sandbox_off, timeout_ns, awaits_client,
-//   no_command, awaits_shares
-//                as in struct start_request
+//   no_command   as in struct start_request
 //
 // A member that is missing is treated like an option that wasn't given. An unknown member is
 // ignored: an update can replace the program while its callers run.

@@ -120,7 +120,6 @@ static struct spawn_document spawn_begin(const struct start_request *request)
     json_object_set_new(d.object, "timeout_ns", json_integer((json_int_t)request->timeout_ns));
     json_object_set_new(d.object, "awaits_client", json_boolean(request->awaits_client));
     json_object_set_new(d.object, "no_command", json_boolean(request->no_command));
-    json_object_set_new(d.object, "awaits_shares", json_boolean(request->awaits_shares));
     spawn_set_text(&d, d.object, "runtime_dir", request->runtime_dir);
     spawn_set_text(&d, d.object, "command", request->command);
     spawn_set_text(&d, d.object, "boot_files", request->boot_files);

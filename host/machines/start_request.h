@@ -76,8 +76,6 @@ struct start_request {
     // the starter learns of an early crash, and kills the machine if the starter never comes.
     bool awaits_client;
     bool no_command; // a saved machine boots without its saved command (saved_command.h)
-    // The caller mounts added folders itself, so don't do it in the background (added_shares.h).
-    bool awaits_shares;
     // In the machine's process: it only tries the start, and reports here. NULL for a real start.
     struct machine_trial *trial;
 };

@@ -1,54 +1,34 @@
 #!/bin/sh
 # Runs in a guest whose cloud-init has finished (programs/ferry/guest/guest_boot.c). Prints what the user should know.
-# The host adds mount_functions(), which prints mount_shares.sh and a function list_shares(). That prints the tag and the mount point
-# of each shared folder.
-eval "$(mount_functions)"
+# The host adds mount_shares.sh, and replaces its list_shares() with one that doesn't depend on the guest's kernel.
 FAILED=3
 ASK_AGAIN=4 # the guest is about to reboot or to power off, or has just rebooted
 NOT_MOUNTED=5
 result=/run/cloud-init/result.json
 reported=/var/lib/cloud/instance/ferry-errors-reported
 
-# Saves a script with the current folders, which start.sh runs early in later boots.
-save_shares() {
-    saved=/var/lib/cloud/instance/ferry-shares
-    {
-        mount_functions
-        echo 'each_share() { list_shares | LC_ALL=C sort -k 2 | while read -r tag place; do $1 "$tag" "$place"; done; }'
-        echo mount_shares
-    } >$saved.$$ && sync $saved.$$ && mv $saved.$$ $saved && sync ${saved%/*}
+# A folder isn't mounted at boot if cloud-init is disabled, if the kernel can't read SMBIOS tables, or if the folder was added to a
+# machine that 0.4.0 created.
+mount_if_missing() { # TAG PATH
+    mkdir -p $state
+    sed -i "/^$1 /d" $state/failed # from an earlier attempt
+    ! grep -q "^$1 .* virtiofs " /proc/mounts || return 0
+    mount_in_turn "$1" "$2"
+    ! hides_keys "$2" || systemctl try-reload-or-restart sshd
 }
+must_wait() { false; }
 
-# The seed is missing the folders that were added later. Outer folders are mounted first.
-# shellcheck disable=SC2034
-mount_added_shares() {
-    is_first_boot='' turn=early
-    list_shares | LC_ALL=C sort -k 2 | while read -r tag mount_point; do
-        ! grep -qsF "\$1 '$tag' " /var/lib/cloud/instance/boothooks/* || continue
-        save_shares
-        mkdir -p /run/ferry-shares
-        sed -i "/^$tag /d" /run/ferry-shares/failed 2>/dev/null # from an earlier attempt
-        ! grep -q "^$tag .* virtiofs " /proc/mounts || continue
-        mount_in_turn "$tag" "$mount_point"
-        ! hides_keys "$mount_point" || systemctl try-reload-or-restart sshd 2>/dev/null
-    done
-}
-
-# The seed also names folders that the machine no longer has.
+# A seed from 0.4.0 may also name folders that the machine no longer has.
+# shellcheck disable=SC2034 # mount_in_turn() reads `turn`
 check_mounts() {
-    while [ -e /run/ferry-shares/pending ]; do sleep 0.1; done
-    [ ! -e /var/lib/cloud/instance ] || mount_added_shares
-    [ -e /run/ferry-shares/failed ] || return 0
+    while [ -e $state/pending ]; do sleep 0.1; done
+    turn=early
+    [ -e $state/listed ] || [ ! -e /var/lib/cloud/instance ] || each_share mount_if_missing
+    [ -e $state/failed ] || return 0
     while read -r tag reason; do
         ! list_shares | grep -q "^$tag " || printf 'guest: %s\n' "$reason"
-    done </run/ferry-shares/failed | grep . && exit $NOT_MOUNTED
+    done <$state/failed | grep . && exit $NOT_MOUNTED
     return 0
-}
-
-# If cloud-init was disabled, its copy of mount_shares.sh hasn't run in this boot.
-mount_without_cloud_init() {
-    script=$(grep -ls '^state=/run/ferry-shares$' /var/lib/cloud/instance/boothooks/* | head -n 1)
-    [ -z "$script" ] || [ ! -e /var/lib/cloud/instance/sem/config_ssh ] || sh "$script"
 }
 
 # An ordinary user's shared folders belong to UID 1000, which the user data or the image may have assigned to another account.
@@ -171,10 +151,7 @@ print_warnings() {
 }
 
 exec 2>/dev/null
-if [ ! -e $result ]; then
-    [ ! -e /run/cloud-init/status.json ] || exit $ASK_AGAIN
-    mount_without_cloud_init
-fi
+[ -e $result ] || [ ! -e /run/cloud-init/status.json ] || exit $ASK_AGAIN
 
 errors=$(sed -n '/"errors": \[$/,/^ *\]/s/^ *"\(.*\)",\{0,1\}$/\1/p' $result)
 # A script that calls reboot terminates cloud-init with SIGTERM, which newer versions record as an error.

@@ -1,8 +1,19 @@
 #!/bin/sh
 # cloud-init runs this early in each boot. Its own `mounts` mistakes a tag for the name of a missing disk.
-# The seed adds each_share(), which calls its argument with each tag and mount point, and the call of mount_shares().
-# boot_result.sh uses these functions, too, and reads `pending` and `failed` in this directory.
+# The seed appends start.sh, which calls mount_shares(). Without a guest agent, it appends just that call.
+# boot_result.sh uses these functions, too, and reads `listed`, `pending` and `failed` in this directory.
 state=/run/ferry-shares
+smbios=/sys/firmware/dmi/tables/DMI
+
+# Prints the tag and the mount point of each folder that the machine has in this boot (vmm/boot/smbios_tables.h).
+list_shares() {
+    grep -qsF io.ferry.share: $smbios && tr '\0' '\n' <$smbios | LC_ALL=C grep -ao 'io\.ferry\.share:.*' | cut -d : -f 2-
+}
+
+# Calls the function with each tag and mount point. A folder comes before those inside it.
+each_share() { # FUNCTION
+    list_shares | LC_ALL=C sort -t ' ' -k 2 | while IFS= read -r line; do "$1" "${line%% *}" "${line#* }"; done
+}
 
 # New directories below a home directory belong to its owner.
 make_mount_point() { # PATH
@@ -77,7 +88,9 @@ mount_in_turn() { # TAG PATH
 }
 
 mount_shares() {
+    list_shares >/dev/null || return 0
     mkdir -m 755 $state 2>/dev/null || return 0 # cloud-init can run a hook twice
+    touch $state/listed
     is_first_boot=$(has_keys || echo yes) turn=early
     each_share mount_in_turn
     [ -e $state/pending ] || return 0

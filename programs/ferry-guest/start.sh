@@ -1,5 +1,5 @@
 #!/bin/sh
-# cloud-init runs this early in each boot, from the seed. The seed adds the call of start().
+# cloud-init runs this early in each boot, from the seed. The seed adds mount_shares.sh and the call of start().
 program=/usr/local/sbin/ferry-guest unit=/etc/systemd/system/ferry-guest.service
 
 # The program is copied because a clone gets another seed, and /run may forbid programs.
@@ -56,11 +56,7 @@ ExecStopPost=-/bin/umount $seed"
     ln -sf "$file" ${unit%/*}/multi-user.target.wants
 }
 
-start() { # LOGIN_USER
-    mkdir /run/ferry-guest 2>/dev/null || return 0 # cloud-init can run a hook twice
-    install_program /run/ferry-guest || return
-    # If boot_result.sh saved a newer list of shared folders, it replaces the seed's.
-    [ ! -e /var/lib/cloud/instance/ferry-shares ] || sh /var/lib/cloud/instance/ferry-shares
+start_agent() { # LOGIN_USER
     if [ -d /run/systemd/system ]; then
         install_unit "$1"
         install_identity_unit "$1"
@@ -68,4 +64,16 @@ start() { # LOGIN_USER
     else
         setsid $program "$1" </dev/null >/dev/null 2>&1 &
     fi
+}
+
+# The folders are mounted before the agent accepts commands, unless one of them could hide the agent's own files.
+start() { # LOGIN_USER
+    mkdir /run/ferry-guest 2>/dev/null || return 0 # cloud-init can run a hook twice
+    install_program /run/ferry-guest && {
+        list_shares | grep -Eq '^[^ ]* /(usr|etc)(/|$)' || mount_shares
+        start_agent "$1"
+    }
+    status=$?
+    mount_shares # does nothing the second time
+    return $status
 }

@@ -12,7 +12,6 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/options.h"
-#include "host/machines/added_shares.h"
 #include "host/machines/incoming_check.h"
 #include "host/machines/machine_scope.h"
 #include "host/machines/saved_command.h"
@@ -154,19 +153,6 @@ static void machine_launch_record_backing(const struct machine_config *config)
             backing_record_check_disk(&config->disks[i], BACKING_CREATE, &(struct error){0});
 }
 
-static void machine_launch_mount_shares(const struct machine_config *config,
-                                        const struct start_request *request)
-{
-    struct error err = {0};
-    // With `awaits_client`, a command is about to run, and mounts the folders first.
-    if (request->offline || request->snapshot || request->awaits_shares || request->awaits_client)
-        return;
-    if (added_shares_need_mounting(config) &&
-        added_shares_mount_later(request->runtime_dir, config->name, &err) != 0)
-        fprintf(stderr, "warning: cannot mount the shared folders of '%s': %s\n", config->name,
-                err.message);
-}
-
 int machine_launch(struct machine_config *config, struct start_request *request, struct error *err)
 {
     int ends[2], failure = start_failure_status(config);
@@ -206,8 +192,6 @@ int machine_launch(struct machine_config *config, struct start_request *request,
     close(ends[0]);
     if (request->trial)
         machine_launch_await_trial();
-    else if (status == STATUS_OK && request->again)
-        machine_launch_mount_shares(config, request);
     return status;
 }
 

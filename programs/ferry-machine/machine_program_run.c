@@ -149,7 +149,6 @@ static int machine_program_read_request(struct parsed_request *parsed, struct er
     request->timeout_ns = json_field_number(document, "timeout_ns");
     request->awaits_client = json_field_flag(document, "awaits_client");
     request->no_command = json_field_flag(document, "no_command");
-    request->awaits_shares = json_field_flag(document, "awaits_shares");
     if (!request->command) {
         request->started = machine_program_on_started;
         request->opaque = parsed->answer;

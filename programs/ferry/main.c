@@ -10,14 +10,12 @@
 #include "base/sandbox/helper_process.h"
 #include "base/text/text_list.h"
 #include "base/text/wrapped_text.h"
-#include "host/machines/added_shares.h"
 #include "host/machines/saved_command.h"
 #include "programs/ferry/cluster/cluster_access.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/command_group.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/guest/run_command.h"
-#include "programs/ferry/start.h"
 #include "programs/ferry/text/complete.h"
 #include "vmm/runtime_dir.h"
 
@@ -186,8 +184,6 @@ static int main_run_command(int argc, char **argv)
         return complete(commands, argc - 2, argv + 2);
     if (strcmp(name, COMMAND_PROGRAM) == 0 && (argc == 4 || argc == 6))
         return run_command_repeat(*argv[2] ? argv[2] : NULL, argv[3], argv + 4);
-    if (strcmp(name, MOUNT_PROGRAM) == 0 && argc == 4)
-        return start_mount_in_background(*argv[2] ? argv[2] : NULL, argv[3]);
     if (strcmp(name, "--version") == 0 || strcmp(name, "-v") == 0)
         name = "version";
     const struct subcommand *command = main_find(name);

@@ -104,9 +104,10 @@ static void restart_warn_of_kill(const char *name, const char *how)
                 name);
 }
 
-static int restart_stop_and_start(const struct runtime_dir *dir, const char *name,
-                                  const struct vm_options *o, struct error *err)
+static int restart_here(const struct runtime_dir *dir, const char *name, void *opaque,
+                        struct error *err)
 {
+    const struct vm_options *o = opaque;
     const char *runtime_dir = o->common.runtime_dir, *how = "stopped";
     __attribute__((unused)) auto_close int lock = restart_lock_take(runtime_dir, name);
     const bool is_alive = runtime_dir_may_run(dir, name);
@@ -133,18 +134,9 @@ static int restart_stop_and_start(const struct runtime_dir *dir, const char *nam
     restart_warn_of_kill(name, how);
     // Former hosts can't keep forwarding to a NIC whose ports or rules have changed.
     const unsigned former_hosts = forwarding_count_former_hosts(dir->path, name);
-    r = start_machine(o, name, err);
+    r = start_machine(&o->common, name, o->no_command, err);
     forwarding_text_note_loss(dir->path, name, former_hosts);
     return r && is_alive ? restart_fail_after_stop(dir, name, err) : r;
-}
-
-static int restart_here(const struct runtime_dir *dir, const char *name, void *opaque,
-                        struct error *err)
-{
-    const int r = restart_stop_and_start(dir, name, opaque, err);
-    if (!r)
-        start_mount_added_shares(opaque, name);
-    return r;
 }
 
 static int restart_in_cluster(const char *name, void *opaque, struct error *err)
@@ -164,7 +156,7 @@ static int restart_in_cluster(const char *name, void *opaque, struct error *err)
 }
 
 static const struct option_spec options[] = {
-    OPTIONS_START_NO_WAIT,
+    VM_OPTIONS_NO_WAIT,
     OPTION_STOP_TIMEOUT,
     OPTION_NO_COMMAND(struct vm_options, no_command),
     OPTION_USE_SPARE(struct vm_options, use_spare_capacity),

@@ -1,11 +1,8 @@
 // ferry start: starts machines that have stopped
 #include <stdio.h>
 #include <string.h>
-#include <syslog.h>
 #include <unistd.h>
 
-#include "base/clock.h"
-#include "host/machines/added_shares.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_scope.h"
 #include "host/machines/machine_spawn.h"
@@ -16,14 +13,10 @@
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/cluster/vm_replica.h"
 #include "programs/ferry/commands.h"
-#include "programs/ferry/guest/guest_access.h"
-#include "programs/ferry/guest/guest_boot.h"
 #include "programs/ferry/guest/run_command.h"
 #include "programs/ferry/start.h"
 #include "programs/ferry/start_at_boot.h"
 #include "programs/ferry/text/output.h"
-
-#define SHARES_WAIT_NS (120 * NSEC_PER_SEC)
 
 struct start_options {
     struct vm_options vm;
@@ -52,7 +45,7 @@ static const struct option_spec options[] = {
     OPTION_USE_SPARE(struct start_options, vm.use_spare_capacity),
     OPTION_MEMORY_MARGIN(.scope = OPTION_HERE),
     OPTION_SANDBOX(struct start_options, sandbox, .scope = OPTION_HERE),
-    OPTIONS_START_NO_WAIT,
+    VM_OPTIONS_NO_WAIT,
     VM_OPTION_TIMEOUT,
     OPTIONS_COMMON,
     {0},
@@ -86,7 +79,6 @@ static int start_saved(const struct start_options *o, const char *name, struct e
                                     .opaque = &format,
                                     .force = o->force,
                                     .no_command = o->vm.no_command,
-                                    .awaits_shares = !o->vm.no_wait && !o->at_boot,
                                     .sandbox_off = o->sandbox == SANDBOX_OFF};
     if (o->attach && !o->vm.no_command && saved_command_exists(request.runtime_dir, name))
         return run_command_attach(name, &request);
@@ -127,55 +119,8 @@ static int start_in_cluster(const struct start_options *o, const char *name, str
     return r;
 }
 
-// Returns 0, or -errno with a message that says how to retry.
-static int start_mount_shares(const struct common_options *common, const char *name,
-                              uint64_t limit_ns, struct error *err)
-{
-    auto_config struct machine_config config = {0};
-    struct runtime_dir dir;
-    struct guest_access access;
-    int r = saved_machine_read(common->runtime_dir, name, &config, err)
-                ?: runtime_dir_open(&dir, common->runtime_dir, err);
-    if (r)
-        return r;
-    r = guest_access_open(&access, common, name, err)
-            ?: guest_boot_await(access.client, &dir, name,
-                                config.kernel ? START_KERNEL : START_FIRMWARE, limit_ns, err);
-    guest_access_close(&access);
-    runtime_dir_close(&dir);
-    if (!r)
-        return 0;
-    error_prefix(err, "'%s' started, but its shared folders may not be mounted", name);
-    return error_append(err, "To retry, run: ferry wait --ready %s", name);
-}
-
-void start_mount_added_shares(const struct vm_options *o, const char *name)
-{
-    const char *runtime_dir = o->common.runtime_dir;
-    auto_config struct machine_config config = {0};
-    struct error err = {0};
-    saved_machine_read(runtime_dir, name, &config, &(struct error){0});
-    // A saved command mounts the folders itself before it runs.
-    if (o->no_wait || !added_shares_need_mounting(&config) ||
-        (!o->no_command && saved_command_exists(runtime_dir, name)))
-        return;
-    if (start_mount_shares(&o->common, name, SHARES_WAIT_NS, &err) != 0)
-        fprintf(stderr, "warning: %s\n", err.message);
-}
-
-int start_mount_in_background(const char *runtime_dir, const char *name)
-{
-    struct error err = {0};
-    if (start_mount_shares(&(struct common_options){.runtime_dir = runtime_dir}, name, 0, &err) ==
-        0)
-        return STATUS_OK;
-    syslog(LOG_DAEMON | LOG_WARNING, "%s", err.message);
-    return STATUS_FAILED;
-}
-
-// Adds the name to `started` if the machine now boots in the background.
 static int start_one(const struct start_options *o, const char *name,
-                     const struct subcommand *command, json_t *started)
+                     const struct subcommand *command)
 {
     struct error err = {0};
     if (!o->attach && !o->force && start_finds_guest(o->vm.common.runtime_dir, name)) {
@@ -187,14 +132,14 @@ static int start_one(const struct start_options *o, const char *name,
     const int status = start_saved(o, name, &err);
     if (err.code)
         command_fail(command, &err);
-    else if (!o->attach && status == STATUS_OK)
-        json_array_append_new(started, json_string(name));
     return status;
 }
 
-int start_machine(const struct vm_options *o, const char *name, struct error *err)
+int start_machine(const struct common_options *common, const char *name, bool no_command,
+                  struct error *err)
 {
-    if (start_saved(&(struct start_options){.vm = *o}, name, err) == STATUS_OK)
+    const struct start_options o = {.vm = {.common = *common, .no_command = no_command}};
+    if (start_saved(&o, name, err) == STATUS_OK)
         return 0;
     return err->code ? -err->code : error_set(err, EIO, "the machine process failed");
 }
@@ -238,19 +183,16 @@ static int cli_start(const struct subcommand *command, void *values, struct erro
                              err);
     if (o->attach && names[1])
         return options_usage_error(command, "cannot attach to multiple machines");
-    json_auto_t *started = json_array();
     for (; *names; names++) {
         *err = (struct error){0};
         int r = machine_access_find(command, &o->vm.common, *names,
                                     o->force ? NEED_NO_MIGRATION : NEED_START, err);
         if (!r)
             r = o->vm.common.in_cluster ? start_in_cluster(o, *names, err)
-                                        : start_one(o, *names, command, started);
+                                        : start_one(o, *names, command);
         r = r < 0 ? command_fail(command, err) : r;
         status = r ? r : status;
     }
-    for (size_t i = 0; i < json_array_size(started); i++)
-        start_mount_added_shares(&o->vm, json_string_value(json_array_get(started, i)));
     return status;
 }
 

@@ -111,7 +111,7 @@ static int wait_until_ready(const struct runtime_dir *dir, const char *name, str
     struct guest_access access;
     int r = wait_open_guest(&access, dir, name, o, err);
     if (!r)
-        r = guest_boot_await(access.client, dir, name, wait_first_phase(o, name), 0, err);
+        r = guest_boot_await(access.client, dir, name, wait_first_phase(o, name), err);
     guest_access_close(&access);
     if (r == -EINTR)
         return stop_signals_status() == STATUS_TIMEOUT ? wait_give_up(o, name, err)

@@ -48,6 +48,11 @@ check "without firmware" ferry ssh direct '[ ! -e /sys/firmware/efi ]'
 says "with the boot loader's command line" 0 "*BOOT_IMAGE=/boot/vmlinuz-* root=PARTUUID=*" ferry ssh direct cat /proc/cmdline
 says "a shared folder" 0 "*a shared file" ferry ssh direct cat /srv/shared/file
 says "the guest agent" 0 "direct" ferry exec direct -- hostname
+ferry exec direct sync
+ferry kill direct >/dev/null
+ferry set direct --share "$work/shared:/srv/added" >/dev/null
+check "it starts again, this time through its firmware" ferry start direct
+says "and mounts a folder that was added" 0 "*a shared file" ferry ssh direct cat /srv/added/file
 ferry kill direct >/dev/null
 
 check "by BIOS, another machine starts" ferry run "$1" --name bios --detach --user anna --memory 768M --firmware bios

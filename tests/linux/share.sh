@@ -13,6 +13,7 @@ sum=$(md5sum <"$work/folder/large" | cut -d' ' -f1)
 # Runs at each of two boots. The first one ends in a reset with an open file.
 script='mount -t virtiofs share0 /mnt && echo mounted $(ls /mnt | wc -l)
 if [ ! -e /mnt/copy ]; then
+    echo listed $(strings /sys/firmware/dmi/tables/DMI | grep ^io.ferry)
     echo read $(cat /mnt/hello)
     echo sum $(md5sum </mnt/large)
     cp /mnt/large /mnt/copy; mkdir /mnt/new; mv /mnt/hello /mnt/new; rm /mnt/file1*; sync
@@ -37,6 +38,7 @@ refused() { ! "$@" >"$work/refused" 2>&1 && grep -q "$work/folder" "$work/refuse
 linux share "ferry.mode=cmd64=$(echo "$script" | base64 | tr -d '\n') console=ttyS0" \
     --share "$work/folder" --share "$work/folder:/srv,ro" || finish
 check "Linux mounts a folder of the host" wait_line share '^mounted 302'
+check "finds the mount points in the SMBIOS tables" wait_line share '^listed io.ferry.share:share0 /mnt/share0 io.ferry.share:share1 /srv'
 check "reads a file" wait_line share '^read from the host'
 check "and a large one" wait_line share "^sum $sum"
 check "mounts it again after a reset" wait_line share '^mounted 192'

@@ -87,7 +87,6 @@ STARTS_PROGRAMS = {
     "host/machines/supervisor.c": "MACHINE_PROGRAM",
     "host/diagnose/self_test.c": "qemu-img",
     "host/machines/saved_command.c": "COMMAND_PROGRAM",
-    "host/machines/added_shares.c": "MOUNT_PROGRAM",
     "host/snapshots/disk_export.c": "qemu-img",
     "host/networks/network_dns.c": "dnsmasq",
     "host/networks/network_links.c": "ip bridge",
@@ -328,7 +327,7 @@ OWN_PROGRAM = r'(?:\bPROGRAM_SELF\b|"/proc/self/exe"|->program\b)'
 # The beginning of a list of arguments for one of ferry's programs. The group is the first argument.
 OWN_ARGUMENTS = re.compile(rf'\{{(?:\(char \*\))?(?:\w*{OWN_PROGRAM}|"ferryd?"),\s*(?:\(char \*\))?([^,\s]+),[^;]*\bNULL\}}')
 OWN_MACHINE = re.compile(r"\bmachine_program_find\b|\bmachines->program\b")
-ENTRY = re.compile(r"\b(?:MACHINE|WORKER|STREAM|HEARTBEAT|COMMAND|MOUNT)_PROGRAM\b")
+ENTRY = re.compile(r"\b(?:MACHINE|WORKER|STREAM|HEARTBEAT|COMMAND)_PROGRAM\b")
 
 def layer_of(folder):
     """The most exact entry of LAYERS for a folder, or None for what is no layer (guest/, tests/)."""

@@ -6,10 +6,13 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/bytes.h"
 #include "base/text/base64.h"
 #include "host/images/seed.h"
 #include "host/images/user_data.h"
 #include "tests/unit/run_suite.h"
+#include "vmm/boot/smbios_tables.h"
+#include "vmm/layout.h"
 
 static char directory[] = "/tmp/ferry-seed-XXXXXX";
 static char path[64], shell[200];
@@ -159,35 +162,58 @@ START_TEST(one_nic_is_required)
 }
 END_TEST
 
-// The script that mounts folders, run with commands that only print their arguments.
+// Saves the SMBIOS tables of a machine with these folders, as the guest's kernel presents them.
+static void save_smbios(const struct share_config *shares, unsigned count, const char *file_name)
+{
+    struct guest_memory memory;
+    uint8_t *ram = aligned_alloc(GUEST_PAGE_SIZE, LAYOUT_ONE_MIB);
+    const uint8_t *anchor = ram + LAYOUT_SMBIOS_TABLES;
+    const struct smbios_config config = {
+        .uuid = &(struct uuid){{0}}, .shares = shares, .share_count = count};
+    guest_memory_init(&memory);
+    ck_assert_int_eq(guest_memory_add(&memory, 0, ram, LAYOUT_ONE_MIB), 0);
+    ck_assert_int_eq(smbios_tables_write(&memory, &config, NULL), 0);
+    FILE *file = fopen(file_name, "w");
+    fwrite(ram + bytes_get_u32(anchor + 24), 1, bytes_get_u16(anchor + 22), file);
+    fclose(file);
+    guest_memory_destroy(&memory);
+    free(ram);
+}
+
+// The script that mounts folders, run with commands that only print their arguments. The seed was
+// written before the machine had these folders.
 START_TEST(shares)
 {
-    static const struct seed_share shared[] = {{"share0", "/mnt/share0"},
-                                               {"share1", "/srv/a 'b' $(id) \\ %s"}};
-    struct seed seed = make_seed();
-    char script[80], output[400];
-    seed.shares = shared;
-    seed.share_count = 2;
+    static const struct share_config shared[] = {
+        {.tag = "a", .mount = "/srv/a 'b' $(id) \\ %s/io.ferry.share:\xff "},
+        {.tag = "share-1", .mount = "/srv/a 'b' $(id) \\ %s"}};
+    const struct seed seed = make_seed();
+    char script[80], tables[80], output[500];
     write_seed(&seed);
     json_t *parts = read_json("vendor-data"), *part = json_array_get(parts, 2);
     ck_assert_str_eq(json_string_value(json_object_get(part, "type")), "text/cloud-boothook");
+    snprintf(tables, sizeof(tables), "%s/DMI", directory);
+    save_smbios(shared, 2, tables);
     snprintf(script, sizeof(script), "%s/script", directory);
     FILE *file = fopen(script, "w");
     fprintf(file,
             "exec 3>&1; say() { printf '%%s|' \"$@\" >&3; }; mkdir() { say mkdir \"$@\"; }\n"
-            "mount() { say mount \"$@\"; }\n%s",
+            "mount() { say mount \"$@\"; }; touch() { :; }\n%s",
             json_string_value(json_object_get(part, "content")));
     fclose(file);
     json_decref(parts);
-    snprintf(shell, sizeof(shell), "sh %s", script);
+    snprintf(shell, sizeof(shell), "cd %s && sed 's|^smbios=.*|smbios=DMI|' script | sh",
+             directory);
     FILE *pipe = popen(shell, "r");
     output[fread(output, 1, sizeof(output) - 1, pipe)] = 0;
     ck_assert_int_eq(pclose(pipe), 0);
     unlink(script);
+    unlink(tables);
     ck_assert_str_eq(output, "mkdir|-m|755|/run/ferry-shares|"
-                             "mkdir|-p|/mnt/share0|mount|-t|virtiofs|share0|/mnt/share0|"
                              "mkdir|-p|/srv/a 'b' $(id) \\ %s|"
-                             "mount|-t|virtiofs|share1|/srv/a 'b' $(id) \\ %s|");
+                             "mount|-t|virtiofs|share-1|/srv/a 'b' $(id) \\ %s|"
+                             "mkdir|-p|/srv/a 'b' $(id) \\ %s/io.ferry.share:\xff |"
+                             "mount|-t|virtiofs|a|/srv/a 'b' $(id) \\ %s/io.ferry.share:\xff |");
 }
 END_TEST
 

@@ -2,6 +2,8 @@
 
 #include <errno.h>
 #include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/bytes.h"
@@ -92,6 +94,32 @@ static void write_chassis(struct tables *t)
     smbios_tables_end(t, strings, 1);
 }
 
+// Returns 0 or -ENOMEM.
+static int write_oem_strings(struct tables *t, const struct smbios_config *config)
+{
+    const char *strings[MACHINE_OEM_STRINGS_LIMIT + 1 + MACHINE_SHARES_LIMIT];
+    char *shares[MACHINE_SHARES_LIMIT];
+    unsigned count = 0, formatted = 0;
+    for (; count < config->oem_string_count; count++)
+        strings[count] = config->oem_strings[count];
+    if (config->last_oem_string)
+        strings[count++] = config->last_oem_string;
+    for (; formatted < config->share_count; formatted++) {
+        const struct share_config *share = &config->shares[formatted];
+        if (asprintf(&shares[formatted], "io.ferry.share:%s %s", share->tag, share->mount) < 0)
+            break;
+        strings[count++] = shares[formatted];
+    }
+    if (count) {
+        smbios_tables_begin(t, TYPE_OEM_STRINGS);
+        byte_writer_u8(&t->w, (uint8_t)count);
+        smbios_tables_end(t, strings, count);
+    }
+    for (unsigned i = 0; i < formatted; i++)
+        free(shares[i]);
+    return formatted == config->share_count ? 0 : -ENOMEM;
+}
+
 static void build_anchor(uint8_t anchor[ANCHOR_SIZE], const struct tables *t, uint32_t address)
 {
     memset(anchor, 0, ANCHOR_SIZE);
@@ -118,17 +146,9 @@ static int smbios_tables_build(struct tables *t, uint8_t anchor[ANCHOR_SIZE],
     byte_writer_init(&t->w);
     write_system(t, config->uuid);
     write_chassis(t);
-    const char *strings[SMBIOS_OEM_STRINGS_LIMIT + 1];
-    unsigned count = 0;
-    for (; count < config->oem_string_count; count++)
-        strings[count] = config->oem_strings[count];
-    if (config->last_oem_string)
-        strings[count++] = config->last_oem_string;
-    if (count) {
-        smbios_tables_begin(t, TYPE_OEM_STRINGS);
-        byte_writer_u8(&t->w, (uint8_t)count);
-        smbios_tables_end(t, strings, count);
-    }
+    const int r = write_oem_strings(t, config);
+    if (r)
+        return r;
     smbios_tables_begin(t, TYPE_END);
     smbios_tables_end(t, NULL, 0);
     build_anchor(anchor, t, address);

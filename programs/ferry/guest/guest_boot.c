@@ -29,7 +29,7 @@ enum {
 struct guest_boot {
     struct guest_client *client;
     struct guest_channel *session; // once the program runs
-    uint64_t begin_ns, prompt_ns, limit_ns;
+    uint64_t begin_ns, prompt_ns;
     bool has_finished; // cloud-init has, in some boot
     const char *script;
     struct guest_script_result result;
@@ -46,8 +46,6 @@ static int guest_boot_check_console(struct guest_boot *boot, const struct start_
         return error_set(err, EOWNERDEAD, "the guest kernel panicked");
     if (guest_client_state(boot->client).resets >= RESETS_LIMIT)
         return error_set(err, EOWNERDEAD, "the guest is stuck in a reboot loop");
-    if (boot->limit_ns && now > boot->begin_ns + boot->limit_ns)
-        return error_set(err, ETIMEDOUT, "the guest is still booting");
     if (!phases->prompted || boot->session || boot->has_finished)
         boot->prompt_ns = now;
     if (now < boot->prompt_ns + (boot->prompt_ns - boot->begin_ns) / 4 +
@@ -119,13 +117,11 @@ static char *guest_boot_make_script(const struct runtime_dir *dir, const char *n
     FILE *script = open_memstream(&text, &length);
     if (!script)
         return NULL;
-    // Configurations have no control characters there, so no line can end a here-document.
-    fprintf(script,
-            "mount_functions() {\ncat <<'END_OF_FUNCTIONS'\n%slist_shares() {\ncat <<'END'\n",
-            guest_boot_functions);
+    // Configurations have no control characters there, so no line can end the here-document.
+    fprintf(script, "%slist_shares() {\ncat <<'END'\n", guest_boot_functions);
     for (unsigned i = 0; i < running.share_count; i++)
         fprintf(script, "%s %s\n", running.shares[i].tag, running.shares[i].mount);
-    fprintf(script, "END\n}\nEND_OF_FUNCTIONS\n}\n%s", guest_boot_script);
+    fprintf(script, "END\n}\n%s", guest_boot_script);
     if (fclose(script) == 0)
         return text;
     free(text);
@@ -133,7 +129,7 @@ static char *guest_boot_make_script(const struct runtime_dir *dir, const char *n
 }
 
 int guest_boot_await(struct guest_client *client, const struct runtime_dir *dir, const char *name,
-                     enum start_phase first, uint64_t limit_ns, struct error *err)
+                     enum start_phase first, struct error *err)
 {
     auto_free char *script = guest_boot_make_script(dir, name);
     if (!script)
@@ -141,7 +137,6 @@ int guest_boot_await(struct guest_client *client, const struct runtime_dir *dir,
     struct guest_boot boot = {.client = client,
                               .script = script,
                               .begin_ns = clock_monotonic_ns(),
-                              .limit_ns = limit_ns,
                               .reboot = retry_begin(RETRY_FOREVER, REBOOT_POLL_MS)};
     const int r = start_phases_await(dir, name, first, guest_boot_step, &boot, err);
     const int status = boot.result.status;

@@ -132,7 +132,7 @@ static int login_check_await_boot(const struct runtime_dir *dir, const char *nam
     if (r || guest_client_await_program(client, PROGRAM_MS, err) != 0)
         r = error_set(err, ENOTCONN, "cloud-init is missing or didn't start ferry-guest");
     else
-        r = guest_boot_await(client, dir, name, START_CLOUD_INIT, 0, err);
+        r = guest_boot_await(client, dir, name, START_CLOUD_INIT, err);
     if (r && client && strcmp(guest_client_state(client).reason, "power-off") == 0)
         r = error_set(err, ESHUTDOWN, "the guest powered off");
     guest_client_close(client);

@@ -214,7 +214,7 @@ static int run_await_guest(struct guest_client *client, const struct run_command
     if (*command->setup && !cache->key && !command->no_cache)
         fprintf(stderr, "note: this boot can't be cached, so --setup will run every time. To save "
                         "the result as an image, use `ferry commit`\n");
-    int r = guest_boot_await(client, dir, config->name, command->first_phase, 0, err);
+    int r = guest_boot_await(client, dir, config->name, command->first_phase, err);
     if (!r)
         r = run_set_up(client, command, err);
     if (!r && !guest_client_state(client).has_migrated &&

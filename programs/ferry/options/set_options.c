@@ -7,7 +7,6 @@
 #include "base/bytes.h"
 #include "base/crc32c.h"
 #include "host/disks/inventory.h"
-#include "host/machines/added_shares.h"
 #include "host/machines/login.h"
 #include "programs/ferry/port.h"
 #include "programs/ferry/report/set_report.h"
@@ -188,15 +187,15 @@ bool set_options_replicate(const struct set_options *o)
 
 // ---- the configuration ----
 
-// A machine from an image gets ferry-guest from its seed.
-static bool set_options_has_seed(const struct machine_config *config)
+// A machine from an image gets ferry-guest from its seed. Returns the seed's path, or NULL.
+static const char *set_options_find_seed(const struct machine_config *config)
 {
     for (unsigned i = 0; i < config->disk_count; i++) {
         const char *file = strrchr(config->disks[i].path, '/');
         if (config->disks[i].read_only && file && strcmp(file, "/seed.iso") == 0)
-            return true;
+            return config->disks[i].path;
     }
-    return false;
+    return NULL;
 }
 
 // Whether the machine has nested virtualization after the change. Choosing another CPU model only
@@ -240,7 +239,7 @@ static int set_options_edit_settings(const struct set_options *o, struct machine
     if (!r && set_options_have(o, "agent")) {
         new_machine_set_agent(&o->options, config);
         config->guest_program = o->options.agent != AGENT_OFF &&
-                                (config->guest_program || set_options_has_seed(config));
+                                (config->guest_program || set_options_find_seed(config));
     }
     return r;
 }
@@ -287,8 +286,7 @@ static int set_options_add_share(struct machine_config *config, const struct sha
     }
     // The guest may still mount a removed folder's tag. So a tag stands for one mount point.
     const char *place = share.mount ?: share.path;
-    snprintf(tag, sizeof(tag), ADDED_SHARE_PREFIX "%08x",
-             crc32c(!share.mount, place, strlen(place)));
+    snprintf(tag, sizeof(tag), "share-%08x", crc32c(!share.mount, place, strlen(place)));
     share.tag = tag;
     return machine_config_append_share(config, &share, err);
 }
@@ -466,9 +464,23 @@ void set_options_report_deferred(const struct set_options *o, json_t *report)
 
 void set_options_note_nics(const struct set_options *o, const struct machine_config *config)
 {
-    if (machine_config_nic_count(&o->added) && set_options_has_seed(config))
+    if (machine_config_nic_count(&o->added) && set_options_find_seed(config))
         fprintf(stderr, "note: cloud-init only configures NICs on first boot, so you may need to "
                         "set up the new NIC in the guest\n");
+}
+
+void set_options_warn_of_shares(const struct set_options *o, const struct machine_config *config)
+{
+    const char *seed = set_options_find_seed(config);
+    if (!o->added.share_count || !seed || !seed_has_fixed_shares(seed))
+        return;
+    fprintf(stderr,
+            "warning: '%s' was created by ferry 0.4.0, so its guest won't mount new folders "
+            "automatically. Add them to its /etc/fstab, using the tags that `ferry inspect` shows",
+            config->name);
+    if (config->guest_program)
+        fprintf(stderr, ", or run `ferry wait --ready %s` after each boot", config->name);
+    fputc('\n', stderr);
 }
 
 void set_options_warn_of_removals(const struct set_options *o, const struct machine_config *config)
@@ -484,7 +496,7 @@ void set_options_warn_of_removals(const struct set_options *o, const struct mach
         if (*port_list_format(ports, false, text, sizeof(text)))
             fprintf(stderr, "warning: removing %s also unpublishes its ports: %s\n", id, text);
         if (login_find_port(config) ? port_forwards_find_ssh(net->forwards)
-                                    : net == config->nets && set_options_has_seed(config))
+                                    : net == config->nets && set_options_find_seed(config))
             fprintf(stderr, "warning: `ferry ssh` connects through %s, so it will stop working\n",
                     id);
     }

@@ -117,9 +117,8 @@ static int cli_snapshots_restore(const struct common_options *common, const stru
     forwarding_text_note_loss(dir->path, machine, former_hosts);
     for (size_t i = 0; i < json_array_size(notes); i++)
         fprintf(stderr, "note: %s\n", json_string_value(json_array_get(notes, i)));
-    const struct vm_options start = {.common = *common, .no_command = no_command, .no_wait = true};
     if (r == 0 && request.will_boot)
-        return start_machine(&start, machine, err)
+        return start_machine(common, machine, no_command, err)
                    ? error_prefix(err, "'%s' was restored but failed to start", machine)
                    : 0;
     if (r >= 0)
@@ -170,8 +169,7 @@ int snapshots_clone(const struct subcommand *command, const struct common_option
         output_name(name, "stopped", common->format);
         return STATUS_OK;
     }
-    const struct vm_options start = {.common = *common, .no_wait = true};
-    int status = start_machine(&start, name, &err) ? command_fail(command, &err) : STATUS_OK;
+    int status = start_machine(common, name, false, &err) ? command_fail(command, &err) : STATUS_OK;
     if (status != STATUS_OK)
         snapshots_undo_clone(command, common->runtime_dir, name);
     return status;

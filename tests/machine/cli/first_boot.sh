@@ -24,6 +24,7 @@ boot() {
         { ferry clone web --name copy --no-start && ferry rm --yes web && ferry rename copy web; } >/dev/null 2>&1 || return
     fi
     cp -a "$FERRY_RUNTIME_DIR/.machines/web" "$boot_dir/machine"
+    tests/lib/smbios_shares web >"$boot_dir/smbios"
     ferry rm --yes web >/dev/null 2>&1
     mkdir "$boot_dir/seed"
     bsdtar -C "$boot_dir/seed" -xf "$boot_dir/machine/seed.iso"

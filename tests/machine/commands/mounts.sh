@@ -24,11 +24,13 @@ ferry set web --remove share0 >/dev/null
 ferry set web --share "inner:/srv/it's (\$new" >/dev/null 2>&1
 says "it starts again without a warning" 0 web ferry start web
 says "and has mounted the new folder" 0 inner ferry exec web cat "/srv/it's (\$new/name"
+ferry exec web sh -c 'printf "[Service]\nType=oneshot\nExecStart=cp /srv/later/name /run/seen\n[Install]\nWantedBy=multi-user.target\n" \
+    >/etc/systemd/system/reader.service && systemctl -q enable reader'
 ferry kill web >/dev/null
-ferry set web --share lock:/srv/later >/dev/null 2>&1
-require "it starts without waiting" ferry start web --no-wait
-check "and mounts another new folder in the background" await ferry exec web test -e /srv/later/name
-await eval '! pgrep -f "__mount .* web" >/dev/null'
+says "another folder is added without a warning" 0 "web: *lock shared: effective at the next start" ferry set web --share lock:/srv/later
+require "the machine starts" ferry start web
+says "the first command finds the new folder" 0 lock ferry exec web cat /srv/later/name
+check "and so does a service" await ferry exec web grep -x lock /run/seen
 ferry exec --timeout 2m web sh -c 'touch /run/old; systemctl reboot' >/dev/null 2>&1
 check "after a reboot, it mounts its folders without the host's help" \
     await ferry exec --timeout 10s web test ! -e /run/old -a -e /srv/later/name -a -e "/srv/it's (\$new/name"
@@ -52,6 +54,22 @@ ferry kill job >/dev/null
 ferry set job --share lock:/etc/hostname >/dev/null 2>&1
 says "a new folder that can't be mounted prevents the command" 125 "*guest: /etc/hostname: *" ferry start --attach job
 ferry rm -f job >/dev/null 2>&1
+
+printf '#cloud-config\nruncmd: [cp /usr/share/inner/name /run/seen]\n' >reader
+says "user data finds a folder in the first boot" 0 inner ferry run $debian_image --rm --user-data reader --share inner:/usr/share/inner \
+    cat /run/seen
+
+if old=$("$root/scripts/previous-release" 2>"$work/output"); then
+    require "the previous release creates a machine" "$old/ferry" run $debian_image --name old -d --share lock:/srv/first
+    ferry kill old >/dev/null
+    says "adding a folder to it prints a warning" 0 "*warning: *ferry wait --ready old*" ferry set old --share inner:/srv/second
+    require "it starts" ferry start old
+    require "and gets ready" ferry wait --ready old
+    says "with both folders" 0 "lock?inner" ferry exec old cat /srv/first/name /srv/second/name
+    ferry rm -f old >/dev/null 2>&1
+else
+    skip "a machine of the previous release" "$(tail -n 1 "$work/output")"
+fi
 
 cd project || exit
 files=$(ls -Ai)
