@@ -35,7 +35,7 @@ static inline uint64_t layout_high_ram_size(const struct machine_layout *layout,
 #define LAYOUT_EBDA         UINT64_C(0x9fc00) // usable RAM ends here
 #define LAYOUT_ACPI_TABLES                                                                         \
     UINT64_C(0xe0000) // RSDP first (ACPI 6.4, 5.2.5.1), then the tables, below 1 MiB
-#define LAYOUT_SMBIOS_TABLES UINT64_C(0xf0000) // in a boot without firmware (DSP0134, 5.2.1)
+#define LAYOUT_SMBIOS_TABLES UINT64_C(0xf0000) // unless firmware places them (DSP0134, 5.2.1)
 #define LAYOUT_BIOS_SERVICES UINT64_C(0xfff00) // code that rejects every BIOS call
 #define LAYOUT_RESET_VECTOR  UINT64_C(0xffff0) // the start of a BIOS: code that resets the machine
 // The VM generation ID, in the first page of the tables, which guests do not change. The DSDT

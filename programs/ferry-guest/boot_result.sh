@@ -4,26 +4,30 @@
 FAILED=3
 ASK_AGAIN=4 # the guest is about to reboot or to power off, or has just rebooted
 NOT_MOUNTED=5
+state=/run/ferry-shares
 result=/run/cloud-init/result.json
 reported=/var/lib/cloud/instance/ferry-errors-reported
 
-# A folder isn't mounted at boot if cloud-init is disabled, if the kernel can't read SMBIOS tables, or if the folder was added to a
-# machine that 0.4.0 created.
+# A folder may be missing because its mount failed or was hidden by a later one, because cloud-init is disabled, because the kernel
+# can't read SMBIOS tables, or because it was added to a machine that 0.4.0 created.
 mount_if_missing() { # TAG PATH
     mkdir -p $state
-    sed -i "/^$1 /d" $state/failed # from an earlier attempt
-    ! grep -q "^$1 .* virtiofs " /proc/mounts || return 0
+    earlier=$(sed -n "s/^$1 //p" $state/failed)
+    sed -i "/^$1 /d" $state/failed
+    [ ! -d "$2" ] || ! grep -q "^$1 .* virtiofs " /proc/mounts || return 0
     mount_in_turn "$1" "$2"
+    [ -z "$earlier" ] || grep -q "^$1 " $state/failed ||
+        echo "warning: a shared folder is mounted now, but wasn't earlier in this boot: $earlier"
     ! hides_keys "$2" || systemctl try-reload-or-restart sshd
 }
-must_wait() { false; }
+must_wait() { false; } # replaces the function in mount_shares.sh, because cloud-init has finished
 
 # A seed from 0.4.0 may also name folders that the machine no longer has.
 # shellcheck disable=SC2034 # mount_in_turn() reads `turn`
 check_mounts() {
     while [ -e $state/pending ]; do sleep 0.1; done
     turn=early
-    [ -e $state/listed ] || [ ! -e /var/lib/cloud/instance ] || each_share mount_if_missing
+    [ ! -e /var/lib/cloud/instance ] || each_share mount_if_missing
     [ -e $state/failed ] || return 0
     while read -r tag reason; do
         ! list_shares | grep -q "^$tag " || printf 'guest: %s\n' "$reason"

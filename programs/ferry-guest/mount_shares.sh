@@ -1,11 +1,11 @@
 #!/bin/sh
 # cloud-init runs this early in each boot. Its own `mounts` mistakes a tag for the name of a missing disk.
-# The seed appends start.sh, which calls mount_shares(). Without a guest agent, it appends just that call.
-# boot_result.sh uses these functions, too, and reads `listed`, `pending` and `failed` in this directory.
+# start.sh calls mount_shares(). If the machine has no guest agent, the seed calls it directly.
+# boot_result.sh uses these functions, too, and reads `pending` and `failed` in this directory. ferry-guest waits while `pending` exists.
 state=/run/ferry-shares
 smbios=/sys/firmware/dmi/tables/DMI
 
-# Prints the tag and the mount point of each folder that the machine has in this boot (vmm/boot/smbios_tables.h).
+# Prints the tag and the mount point of each folder that the machine has in this boot (vmm/boot/smbios_tables.h). Fails if there is none.
 list_shares() {
     grep -qsF io.ferry.share: $smbios && tr '\0' '\n' <$smbios | LC_ALL=C grep -ao 'io\.ferry\.share:.*' | cut -d : -f 2-
 }
@@ -68,10 +68,14 @@ await_keys() {
 }
 
 # In the first boot, cloud-init would write its keys into the host's folder, which may be the user's own ~/.ssh. And useradd would
-# leave a home directory that exists already to root, and without a .profile.
+# leave a home directory that exists already to root, and without a .profile. systemd has yet to load the guest agent's unit.
 must_wait() { # PATH
     [ "$is_first_boot" ] || return
-    case $1/ in /root/* | /home/* | */.ssh/ | /etc/ | /etc/ssh/) true ;; *) false ;; esac
+    case $1/ in /root/* | /home/* | */.ssh/ | /etc/ | /etc/ssh/ | /etc/systemd/ | /etc/systemd/system/) true ;; *) false ;; esac
+}
+
+hides_agent() { # PATH
+    [ -e /usr/local/sbin/ferry-guest ] && case $(realpath /usr/local/sbin) in "$1" | "$1"/*) true ;; *) false ;; esac
 }
 
 mount_in_turn() { # TAG PATH
@@ -81,16 +85,18 @@ mount_in_turn() { # TAG PATH
     [ $its_turn = early ] || : >$state/pending
     [ $its_turn = "$turn" ] || return 0
     ! hides_keys "$path" || copy_keys_below "$path"
-    case $path in
-    /tmp | /var/tmp) echo "$1 $path: not mounted, because the guest cleans this directory automatically and would delete your files" >>$state/failed ;;
-    *) mount_share "$1" "$path" ;;
-    esac
+    if [ "$path" = /tmp ] || [ "$path" = /var/tmp ]; then
+        echo "$1 $path: not mounted, because the guest cleans this directory automatically and would delete your files" >>$state/failed
+    elif hides_agent "$path"; then
+        echo "$1 $path: not mounted, because it would hide the guest agent in /usr/local/sbin" >>$state/failed
+    else
+        mount_share "$1" "$path"
+    fi
 }
 
 mount_shares() {
     list_shares >/dev/null || return 0
     mkdir -m 755 $state 2>/dev/null || return 0 # cloud-init can run a hook twice
-    touch $state/listed
     is_first_boot=$(has_keys || echo yes) turn=early
     each_share mount_in_turn
     [ -e $state/pending ] || return 0

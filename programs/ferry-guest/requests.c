@@ -60,10 +60,17 @@ static bool request_cloud_init_is_busy(void)
     return has_started && access("/run/cloud-init/result.json", F_OK) != 0;
 }
 
-static int request_await_boot(const struct guest_channel *channel, struct error *err)
+// In a first boot, mount_shares.sh mounts some folders only after cloud-init has set up the users.
+static bool request_mounts_are_pending(void)
 {
-    while (request_cloud_init_is_busy())
-        if (poll(&(struct pollfd){.fd = channel->fd, .events = POLLIN}, 1, BOOT_POLL_MS) > 0)
+    return access("/run/ferry-shares/pending", F_OK) == 0 && request_cloud_init_is_busy();
+}
+
+static int request_wait_while(bool (*condition)(void), const struct guest_channel *channel,
+                              struct error *err)
+{
+    while (condition())
+        if (poll(&(struct pollfd){.fd = channel->fd, .events = POLLRDHUP}, 1, BOOT_POLL_MS) > 0)
             return error_set(err, ECANCELED, "the request was canceled");
     return 0;
 }
@@ -91,13 +98,15 @@ static int request_dispatch(struct guest_channel *channel, bool owns_kernel, str
 {
     switch (channel->type) {
     case GUEST_MESSAGE_RUN:
-        return request_run(channel, err);
+        return request_wait_while(request_mounts_are_pending, channel, err)
+                   ?: request_run(channel, err);
     case GUEST_MESSAGE_PUT:
     case GUEST_MESSAGE_GET:
     case GUEST_MESSAGE_MAKE_DIRECTORY:
-        return request_files(channel, err);
+        return request_wait_while(request_mounts_are_pending, channel, err)
+                   ?: request_files(channel, err);
     case GUEST_MESSAGE_AWAIT_BOOT:
-        return request_await_boot(channel, err);
+        return request_wait_while(request_cloud_init_is_busy, channel, err);
     case GUEST_MESSAGE_RESEED:
         return owns_kernel ? request_reseed(channel, err) : 0;
     case GUEST_MESSAGE_FREEZE:

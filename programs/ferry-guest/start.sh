@@ -1,5 +1,5 @@
 #!/bin/sh
-# cloud-init runs this early in each boot, from the seed. The seed adds mount_shares.sh and the call of start().
+# cloud-init runs this early in each boot, from the seed. The seed puts mount_shares.sh before it, and a call of start() after it.
 program=/usr/local/sbin/ferry-guest unit=/etc/systemd/system/ferry-guest.service
 
 # The program is copied because a clone gets another seed, and /run may forbid programs.
@@ -56,7 +56,12 @@ ExecStopPost=-/bin/umount $seed"
     ln -sf "$file" ${unit%/*}/multi-user.target.wants
 }
 
-start_agent() { # LOGIN_USER
+start() { # LOGIN_USER
+    mkdir /run/ferry-guest 2>/dev/null || return 0 # cloud-init can run a hook twice
+    install_program /run/ferry-guest
+    status=$?
+    mount_shares # before the agent accepts commands that may use the folders
+    [ $status = 0 ] || return $status
     if [ -d /run/systemd/system ]; then
         install_unit "$1"
         install_identity_unit "$1"
@@ -64,16 +69,4 @@ start_agent() { # LOGIN_USER
     else
         setsid $program "$1" </dev/null >/dev/null 2>&1 &
     fi
-}
-
-# The folders are mounted before the agent accepts commands, unless one of them could hide the agent's own files.
-start() { # LOGIN_USER
-    mkdir /run/ferry-guest 2>/dev/null || return 0 # cloud-init can run a hook twice
-    install_program /run/ferry-guest && {
-        list_shares | grep -Eq '^[^ ]* /(usr|etc)(/|$)' || mount_shares
-        start_agent "$1"
-    }
-    status=$?
-    mount_shares # does nothing the second time
-    return $status
 }

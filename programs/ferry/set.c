@@ -723,7 +723,7 @@ static int set_one(const struct runtime_dir *dir, const char *name, void *opaque
         if (!r) {
             host_path_warn_of_disks(&o->added, o->common.runtime_dir);
             set_options_warn_of_removals(o, set_running(&change) ?: &change.before);
-            set_options_warn_of_shares(o, &change.config);
+            set_options_warn_of_shares(&change.before, &change.config);
             set_options_note_nics(o, &change.config);
         }
         if (!r && !change.is_unnamed)

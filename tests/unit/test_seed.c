@@ -198,7 +198,7 @@ START_TEST(shares)
     FILE *file = fopen(script, "w");
     fprintf(file,
             "exec 3>&1; say() { printf '%%s|' \"$@\" >&3; }; mkdir() { say mkdir \"$@\"; }\n"
-            "mount() { say mount \"$@\"; }; touch() { :; }\n%s",
+            "mount() { say mount \"$@\"; }\n%s",
             json_string_value(json_object_get(part, "content")));
     fclose(file);
     json_decref(parts);

@@ -1,5 +1,6 @@
 #include "programs/ferry/options/set_options.h"
 
+#include <fnmatch.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -257,10 +258,13 @@ static int set_options_clear(struct machine_config *config, const char *name, st
         config->tuning.hugepages &= config->tuning.prealloc;
         return machine_config_reset(config, setting->member, err);
     }
+    size_t length = strlen(name);
+    while (length > 1 && name[length - 1] == '/') // --share drops these from a mount point, too
+        length--;
     for (unsigned i = 0; i < config->share_count; i++) {
         const struct share_config *share = &config->shares[i];
         if (strcmp(share->tag, name) == 0 || inventory_is_same_file(share->path, name) ||
-            strcmp(share->mount, name) == 0) {
+            (strlen(share->mount) == length && strncmp(share->mount, name, length) == 0)) {
             machine_config_remove_share(config, i);
             return 0;
         }
@@ -469,18 +473,36 @@ void set_options_note_nics(const struct set_options *o, const struct machine_con
                         "set up the new NIC in the guest\n");
 }
 
-void set_options_warn_of_shares(const struct set_options *o, const struct machine_config *config)
+// Whether a folder at this mount point would hide a user's authorized_keys.
+static bool set_options_hides_keys(const char *mount)
+{
+    return strcmp(mount, "/root") == 0 || strcmp(mount, "/home") == 0 ||
+           fnmatch("/home/*", mount, FNM_PATHNAME) == 0 || fnmatch("*/.ssh", mount, 0) == 0;
+}
+
+void set_options_warn_of_shares(const struct machine_config *before,
+                                const struct machine_config *config)
 {
     const char *seed = set_options_find_seed(config);
-    if (!o->added.share_count || !seed || !seed_has_fixed_shares(seed))
-        return;
-    fprintf(stderr,
-            "warning: '%s' was created by ferry 0.4.0, so its guest won't mount new folders "
-            "automatically. Add them to its /etc/fstab, using the tags that `ferry inspect` shows",
-            config->name);
-    if (config->guest_program)
-        fprintf(stderr, ", or run `ferry wait --ready %s` after each boot", config->name);
-    fputc('\n', stderr);
+    for (unsigned i = 0; i < config->share_count && seed; i++) {
+        const struct share_config *share = &config->shares[i];
+        bool is_new = true;
+        for (unsigned k = 0; k < before->share_count; k++)
+            is_new = is_new && strcmp(before->shares[k].tag, share->tag) != 0;
+        if (!is_new || !seed_has_fixed_shares(seed))
+            continue;
+        fprintf(stderr,
+                "warning: '%s' was created by ferry 0.4.0, so its guest won't mount %s at boot\n",
+                config->name, share->mount);
+        if (config->guest_program)
+            fprintf(stderr, "note: to mount it, run `ferry wait --ready %s` after each boot\n",
+                    config->name);
+        if (!set_options_hides_keys(share->mount))
+            fprintf(stderr,
+                    "note: to mount it automatically, add this to the guest's /etc/fstab: %s %s "
+                    "virtiofs nofail 0 0\n",
+                    share->tag, share->mount);
+    }
 }
 
 void set_options_warn_of_removals(const struct set_options *o, const struct machine_config *config)

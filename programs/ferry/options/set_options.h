@@ -61,7 +61,8 @@ int set_options_remove_device(const char *given_id, const struct machine_config 
 void set_options_report_deferred(const struct set_options *o, json_t *report);
 // Prints a note if the options add a NIC to an image-based machine.
 void set_options_note_nics(const struct set_options *o, const struct machine_config *config);
-// Warns if the options add a shared folder that the guest won't mount at boot.
-void set_options_warn_of_shares(const struct set_options *o, const struct machine_config *config);
+// Warns about each shared folder that `config` has gained and that the guest won't mount at boot.
+void set_options_warn_of_shares(const struct machine_config *before,
+                                const struct machine_config *config);
 // Warns if the options remove a NIC from `config` that has published ports or the SSH login.
 void set_options_warn_of_removals(const struct set_options *o, const struct machine_config *config);

@@ -68,7 +68,7 @@ check "gets its own tag" has web '[.shares[] | .mount, .read_only] == ["/srv", t
 removed=$(tag_of 0)
 says "a folder takes another's place" 0 "*/srv removed*/site shared*" ferry set web --remove /srv --share "$work/site:/data"
 check "but not its tag, which the guest would mount at the old path" test "$(tag_of 1)" != "$removed"
-check "folders are removed" ferry set web --remove "$tag" --remove /data
+check "folders are removed" ferry set web --remove "$tag" --remove /data/
 says "a port" 0 "web: port 8080:80 published: effective at the next start" ferry set web -p 8080:80
 mac=$(ferry inspect web | jq -r '.nets[0].mac')
 check "ports change" ferry set web -p 8080:81 -p 5353:53/udp -p 127.0.0.1:20001:22

@@ -59,10 +59,33 @@ printf '#cloud-config\nruncmd: [cp /usr/share/inner/name /run/seen]\n' >reader
 says "user data finds a folder in the first boot" 0 inner ferry run $debian_image --rm --user-data reader --share inner:/usr/share/inner \
     cat /run/seen
 
+# The user data holds up the first boot between the start of the agent and the setup of the users.
+printf '#cloud-config\nbootcmd: ["until [ -e /usr/src/gate/open ]; do sleep 0.1; done"]\n' >slow
+mkdir -m 755 gate
+require "a first boot begins" ferry run $debian_image --name slow -d --no-wait --user root --user-data slow \
+    --share inner:/root/src --share gate:/usr/src/gate
+ferry exec slow cat /root/src/name >early 2>&1 &
+command=$!
+says "a command waits for folders that are still to be mounted" 124 "*" ferry exec --timeout 10s slow true
+: >gate/open
+wait $command
+says "and then finds them" 0 inner cat early
+ferry kill slow >/dev/null
+ferry set slow --share inner:/usr/src/gate/new --share lock:/usr/local >/dev/null
+require "the machine starts with folders that can't be mounted" ferry start slow
+says "which is reported" 1 "*/usr/local: *hide the guest agent*/usr/src/gate/new: *" ferry wait --ready slow
+mkdir gate/new
+says "a later attempt mounts what it can" 1 "warning: *mounted now*/usr/src/gate/new*" ferry wait --ready slow
+says "so the folder is there" 0 inner ferry exec slow cat /usr/src/gate/new/name
+ferry rm -f slow >/dev/null 2>&1
+
 if old=$("$root/scripts/previous-release" 2>"$work/output"); then
     require "the previous release creates a machine" "$old/ferry" run $debian_image --name old -d --share lock:/srv/first
     ferry kill old >/dev/null
-    says "adding a folder to it prints a warning" 0 "*warning: *ferry wait --ready old*" ferry set old --share inner:/srv/second
+    says "adding a folder to it prints a warning" 0 "*warning: *ferry wait --ready old*/srv/second virtiofs nofail 0 0" \
+        ferry set old --share inner:/srv/second
+    says "but replacing a folder doesn't" 0 "old: * shared: effective at the next start" ferry set old --share lock:/srv/first,ro
+    says "and fstab isn't suggested for keys" 0 "*after each boot" ferry set old --share inner:/home/anna/.ssh
     require "it starts" ferry start old
     require "and gets ready" ferry wait --ready old
     says "with both folders" 0 "lock?inner" ferry exec old cat /srv/first/name /srv/second/name
