@@ -4,7 +4,7 @@
 FAILED=3
 ASK_AGAIN=4 # the guest is about to reboot or to power off, or has just rebooted
 NOT_MOUNTED=5
-state=/run/ferry-shares
+state=/run/ferry-shares # as in mount_shares.sh
 result=/run/cloud-init/result.json
 reported=/var/lib/cloud/instance/ferry-errors-reported
 
@@ -14,7 +14,7 @@ mount_if_missing() { # TAG PATH
     mkdir -p $state
     earlier=$(sed -n "s/^$1 //p" $state/failed)
     sed -i "/^$1 /d" $state/failed
-    [ ! -d "$2" ] || ! grep -q "^$1 .* virtiofs " /proc/mounts || return 0
+    ! is_mounted "$1" "$2" || return 0
     mount_in_turn "$1" "$2"
     [ -z "$earlier" ] || grep -q "^$1 " $state/failed ||
         echo "warning: a shared folder is mounted now, but wasn't earlier in this boot: $earlier"

@@ -24,9 +24,14 @@ make_mount_point() { # PATH
     esac
 }
 
+# /proc/mounts also lists a folder that a later mount has hidden.
+is_mounted() { # TAG PATH
+    grep -q "^$1 .* virtiofs " /proc/mounts && [ "$(stat -c %d "$2/." 2>/dev/null)" != "$(stat -c %d "$2/.." 2>/dev/null)" ]
+}
+
 # /etc/fstab may have mounted the folder already.
 mount_share() { # TAG PATH
-    error=$({ make_mount_point "$2" && mount -t virtiofs "$1" "$2"; } 2>&1) || grep -q "^$1 .* virtiofs " /proc/mounts ||
+    error=$({ make_mount_point "$2" && mount -t virtiofs "$1" "$2"; } 2>&1) || is_mounted "$1" "$2" ||
         printf '%s %s: %s\n' "$1" "$2" "$(printf %s "$error" | head -n 1)" >>$state/failed
 }
 

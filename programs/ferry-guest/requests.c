@@ -12,7 +12,7 @@
 #include "base/guest_link/file_tree.h"
 #include "programs/ferry-guest/users.h"
 
-enum { BOOT_POLL_MS = 100 };
+enum { BOOT_POLL_MS = 100, MOUNTS_WAIT_MS = 45000 };
 
 // ---- files ----
 
@@ -61,16 +61,23 @@ static bool request_cloud_init_is_busy(void)
 }
 
 // In a first boot, mount_shares.sh mounts some folders only after cloud-init has set up the users.
-static bool request_mounts_are_pending(void)
+// The wait has a limit so that a boot that hangs can still be debugged.
+static int request_await_mounts(const struct guest_channel *channel, struct error *err)
 {
-    return access("/run/ferry-shares/pending", F_OK) == 0 && request_cloud_init_is_busy();
+    for (int waited_ms = 0; waited_ms < MOUNTS_WAIT_MS; waited_ms += BOOT_POLL_MS) {
+        if (access("/run/ferry-shares/pending", F_OK) != 0)
+            break;
+        // The client may have sent input already, so POLLIN doesn't mean that it has left.
+        if (poll(&(struct pollfd){.fd = channel->fd, .events = POLLRDHUP}, 1, BOOT_POLL_MS) > 0)
+            return error_set(err, ECANCELED, "the request was canceled");
+    }
+    return 0;
 }
 
-static int request_wait_while(bool (*condition)(void), const struct guest_channel *channel,
-                              struct error *err)
+static int request_await_boot(const struct guest_channel *channel, struct error *err)
 {
-    while (condition())
-        if (poll(&(struct pollfd){.fd = channel->fd, .events = POLLRDHUP}, 1, BOOT_POLL_MS) > 0)
+    while (request_cloud_init_is_busy())
+        if (poll(&(struct pollfd){.fd = channel->fd, .events = POLLIN}, 1, BOOT_POLL_MS) > 0)
             return error_set(err, ECANCELED, "the request was canceled");
     return 0;
 }
@@ -98,15 +105,13 @@ static int request_dispatch(struct guest_channel *channel, bool owns_kernel, str
 {
     switch (channel->type) {
     case GUEST_MESSAGE_RUN:
-        return request_wait_while(request_mounts_are_pending, channel, err)
-                   ?: request_run(channel, err);
+        return request_await_mounts(channel, err) ?: request_run(channel, err);
     case GUEST_MESSAGE_PUT:
     case GUEST_MESSAGE_GET:
     case GUEST_MESSAGE_MAKE_DIRECTORY:
-        return request_wait_while(request_mounts_are_pending, channel, err)
-                   ?: request_files(channel, err);
+        return request_await_mounts(channel, err) ?: request_files(channel, err);
     case GUEST_MESSAGE_AWAIT_BOOT:
-        return request_wait_while(request_cloud_init_is_busy, channel, err);
+        return request_await_boot(channel, err);
     case GUEST_MESSAGE_RESEED:
         return owns_kernel ? request_reseed(channel, err) : 0;
     case GUEST_MESSAGE_FREEZE:

@@ -56,17 +56,19 @@ ExecStopPost=-/bin/umount $seed"
     ln -sf "$file" ${unit%/*}/multi-user.target.wants
 }
 
+# The folders are mounted after the agent's files are written, and before it accepts commands.
 start() { # LOGIN_USER
     mkdir /run/ferry-guest 2>/dev/null || return 0 # cloud-init can run a hook twice
-    install_program /run/ferry-guest
-    status=$?
-    mount_shares # before the agent accepts commands that may use the folders
-    [ $status = 0 ] || return $status
-    if [ -d /run/systemd/system ]; then
+    if ! install_program /run/ferry-guest; then
+        mount_shares
+        return 1
+    elif [ -d /run/systemd/system ]; then
         install_unit "$1"
         install_identity_unit "$1"
+        mount_shares
         systemctl start --no-block --job-mode=ignore-dependencies ferry-guest.service
     else
+        mount_shares
         setsid $program "$1" </dev/null >/dev/null 2>&1 &
     fi
 }

@@ -473,11 +473,21 @@ void set_options_note_nics(const struct set_options *o, const struct machine_con
                         "set up the new NIC in the guest\n");
 }
 
-// Whether a folder at this mount point would hide a user's authorized_keys.
+// Whether a folder at this mount point would hide a user's authorized_keys. This matches
+// hides_keys() in programs/ferry-guest/mount_shares.sh.
 static bool set_options_hides_keys(const char *mount)
 {
     return strcmp(mount, "/root") == 0 || strcmp(mount, "/home") == 0 ||
            fnmatch("/home/*", mount, FNM_PATHNAME) == 0 || fnmatch("*/.ssh", mount, 0) == 0;
+}
+
+static void set_options_suggest_fstab(const struct share_config *share)
+{
+    fprintf(stderr, "note: to mount it automatically, add this to the guest's /etc/fstab: %s ",
+            share->tag);
+    for (const char *c = share->mount; *c; c++)
+        fprintf(stderr, *c == ' ' || *c == '\\' ? "\\%03o" : "%c", *c);
+    fputs(" virtiofs nofail 0 0\n", stderr);
 }
 
 void set_options_warn_of_shares(const struct machine_config *before,
@@ -498,10 +508,7 @@ void set_options_warn_of_shares(const struct machine_config *before,
             fprintf(stderr, "note: to mount it, run `ferry wait --ready %s` after each boot\n",
                     config->name);
         if (!set_options_hides_keys(share->mount))
-            fprintf(stderr,
-                    "note: to mount it automatically, add this to the guest's /etc/fstab: %s %s "
-                    "virtiofs nofail 0 0\n",
-                    share->tag, share->mount);
+            set_options_suggest_fstab(share);
     }
 }
 

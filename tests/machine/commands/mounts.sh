@@ -4,6 +4,7 @@
 . tests/lib/machine.sh
 . tests/lib/debian_guest.sh
 start_debian_guests
+old=$(scripts/previous-release 2>"$work/no-release")
 cd "$work" || exit
 export HOME="$work/home"
 mkdir -p home/.ssh project inner lock
@@ -60,16 +61,18 @@ says "user data finds a folder in the first boot" 0 inner ferry run $debian_imag
     cat /run/seen
 
 # The user data holds up the first boot between the start of the agent and the setup of the users.
-printf '#cloud-config\nbootcmd: ["until [ -e /usr/src/gate/open ]; do sleep 0.1; done"]\n' >slow
+printf '#cloud-config\nbootcmd: ["touch /reached; until [ -e /usr/src/gate/open ]; do sleep 0.1; done"]\n' >slow
 mkdir -m 755 gate
-require "a first boot begins" ferry run $debian_image --name slow -d --no-wait --user root --user-data slow \
+require "a first boot starts" ferry run $debian_image --name slow -d --no-wait --user root --user-data slow \
     --share inner:/root/src --share gate:/usr/src/gate
+require "and reaches the user data" await test -e guests/slow/reached
 ferry exec slow cat /root/src/name >early 2>&1 &
 command=$!
-says "a command waits for folders that are still to be mounted" 124 "*" ferry exec --timeout 10s slow true
+says "a command waits for folders that are still to be mounted" 124 "*" ferry exec --timeout 3s slow true
 : >gate/open
 wait $command
 says "and then finds them" 0 inner cat early
+require "the first boot finishes" ferry wait --ready slow
 ferry kill slow >/dev/null
 ferry set slow --share inner:/usr/src/gate/new --share lock:/usr/local >/dev/null
 require "the machine starts with folders that can't be mounted" ferry start slow
@@ -79,19 +82,19 @@ says "a later attempt mounts what it can" 1 "warning: *mounted now*/usr/src/gate
 says "so the folder is there" 0 inner ferry exec slow cat /usr/src/gate/new/name
 ferry rm -f slow >/dev/null 2>&1
 
-if old=$("$root/scripts/previous-release" 2>"$work/output"); then
+if [ -n "$old" ]; then
     require "the previous release creates a machine" "$old/ferry" run $debian_image --name old -d --share lock:/srv/first
     ferry kill old >/dev/null
-    says "adding a folder to it prints a warning" 0 "*warning: *ferry wait --ready old*/srv/second virtiofs nofail 0 0" \
-        ferry set old --share inner:/srv/second
+    says "adding a folder to it prints a warning" 0 "*warning: *ferry wait --ready old*/srv/new?040one virtiofs nofail 0 0" \
+        ferry set old --share "inner:/srv/new one"
     says "but replacing a folder doesn't" 0 "old: * shared: effective at the next start" ferry set old --share lock:/srv/first,ro
     says "and fstab isn't suggested for keys" 0 "*after each boot" ferry set old --share inner:/home/anna/.ssh
     require "it starts" ferry start old
-    require "and gets ready" ferry wait --ready old
-    says "with both folders" 0 "lock?inner" ferry exec old cat /srv/first/name /srv/second/name
+    require "and becomes ready" ferry wait --ready old
+    says "with both folders" 0 "lock?inner" ferry exec old cat /srv/first/name "/srv/new one/name"
     ferry rm -f old >/dev/null 2>&1
 else
-    skip "a machine of the previous release" "$(tail -n 1 "$work/output")"
+    skip "a machine of the previous release" "$(tail -n 1 "$work/no-release")"
 fi
 
 cd project || exit
