@@ -209,9 +209,11 @@ int seed_write(const struct seed *seed, const char *path, struct error *err)
             {"vendor-data", vendor_data, strlen(vendor_data)},
             {"vendor-identity", seed_identity_script, strlen(seed_identity_script)},
             {"vendor-program", program, program_length},
+            {"vendor-shares", seed_shares_script, strlen(seed_shares_script)},
         };
-        image = iso9660_create("CIDATA", files,
-                               sizeof(files) / sizeof(files[0]) - !seed->has_program, &length);
+        // The last two files are only for machines with a guest agent.
+        const size_t count = sizeof(files) / sizeof(files[0]) - (seed->has_program ? 0 : 2);
+        image = iso9660_create("CIDATA", files, count, &length);
     }
     return image
                ? seed_write_image(path, image, length, err)

@@ -8,26 +8,28 @@ state=/run/ferry-shares # as in mount_shares.sh
 result=/run/cloud-init/result.json
 reported=/var/lib/cloud/instance/ferry-errors-reported
 
-# A folder may be missing because its mount failed or was hidden by a later one, because cloud-init is disabled, because the kernel
-# can't read SMBIOS tables, or because it was added to a machine that 0.4.0 created.
+# A folder may be missing because its mount failed or was hidden by a later one, because the kernel can't read SMBIOS tables,
+# or because 0.4.0 created the machine.
 mount_if_missing() { # TAG PATH
     mkdir -p $state
     earlier=$(sed -n "s/^$1 //p" $state/failed)
     sed -i "/^$1 /d" $state/failed
     ! is_mounted "$1" "$2" || return 0
-    mount_in_turn "$1" "$2"
+    mount_share "$1" "$2"
     [ -z "$earlier" ] || grep -q "^$1 " $state/failed ||
         echo "warning: a shared folder is mounted now, but wasn't earlier in this boot: $earlier"
     ! hides_keys "$2" || systemctl try-reload-or-restart sshd
 }
-must_wait() { false; } # replaces the function in mount_shares.sh, because cloud-init has finished
 
 # A seed from 0.4.0 may also name folders that the machine no longer has.
-# shellcheck disable=SC2034 # mount_in_turn() reads `turn`
 check_mounts() {
     while [ -e $state/pending ]; do sleep 0.1; done
-    turn=early
-    [ ! -e /var/lib/cloud/instance ] || each_share mount_if_missing
+    [ ! -e /var/lib/cloud/instance ] || list_shares | each_share mount_if_missing
+    if [ -s $state/hidden ]; then
+        sort -u $state/hidden | head -n 5 | sed 's/.*/warning: a shared folder hides &, which the guest wrote before mounting it/'
+        ! grep -q '^write_files:' /var/lib/cloud/instance/cloud-config.txt ||
+            echo "note: to write a file to the shared folder, add 'defer: true' to its entry in write_files"
+    fi
     [ -e $state/failed ] || return 0
     while read -r tag reason; do
         ! list_shares | grep -q "^$tag " || printf 'guest: %s\n' "$reason"

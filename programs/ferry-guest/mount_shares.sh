@@ -1,7 +1,12 @@
 #!/bin/sh
 # cloud-init runs this early in each boot. Its own `mounts` mistakes a tag for the name of a missing disk.
-# start.sh calls mount_shares(). If the machine has no guest agent, the seed calls it directly.
-# boot_result.sh uses these functions, too, and reads `pending` and `failed` in this directory. ferry-guest waits while `pending` exists.
+# start.sh calls mount_shares(). If the machine has no guest agent, the seed calls it directly. For boots without cloud-init, start.sh
+# installs this file along with two units that call its last two functions. boot_result.sh uses the functions, too.
+#
+# Files in the state directory:
+#   pending   the folders that can only be mounted once the login keys are installed; ferry-guest waits while this exists
+#   failed    the tag of each folder that couldn't be mounted, and the reason
+#   hidden    files that were written below a pending folder's mount point
 state=/run/ferry-shares
 smbios=/sys/firmware/dmi/tables/DMI
 
@@ -11,8 +16,8 @@ list_shares() {
 }
 
 # Calls the function with each tag and mount point. A folder comes before those inside it.
-each_share() { # FUNCTION
-    list_shares | LC_ALL=C sort -t ' ' -k 2 | while IFS= read -r line; do "$1" "${line%% *}" "${line#* }"; done
+each_share() { # FUNCTION <LIST
+    LC_ALL=C sort -t ' ' -k 2 | while IFS= read -r line; do "$1" "${line%% *}" "${line#* }"; done
 }
 
 # New directories below a home directory belong to its owner.
@@ -29,10 +34,18 @@ is_mounted() { # TAG PATH
     grep -q "^$1 .* virtiofs " /proc/mounts && [ "$(stat -c %d "$2/." 2>/dev/null)" != "$(stat -c %d "$2/.." 2>/dev/null)" ]
 }
 
-# /etc/fstab may have mounted the folder already.
-mount_share() { # TAG PATH
-    error=$({ make_mount_point "$2" && mount -t virtiofs "$1" "$2"; } 2>&1) || is_mounted "$1" "$2" ||
-        printf '%s %s: %s\n' "$1" "$2" "$(printf %s "$error" | head -n 1)" >>$state/failed
+record_failure() { # TAG PATH REASON
+    printf '%s %s: %s\n' "$1" "$2" "$3" >>$state/failed
+    logger -p user.err -t ferry "cannot mount the shared folder at $2: $3" 2>/dev/null || :
+}
+
+# /etc/fstab may have mounted the folder already. If it can't be mounted, an empty, read-only file system takes its place, so that
+# programs get an error instead of writing to the guest's disk.
+mount_or_block() { # TAG PATH
+    error=$({ make_mount_point "$2" && mount -t virtiofs "$1" "$2"; } 2>&1) || is_mounted "$1" "$2" || {
+        record_failure "$1" "$2" "$(printf %s "$error" | head -n 1)"
+        grep -q "^missing-$1 " /proc/mounts || mount -t tmpfs -o ro,mode=755 "missing-$1" "$2" 2>/dev/null
+    }
 }
 
 # ---- folders that hide the keys for logins ----
@@ -62,6 +75,29 @@ copy_keys_below() { # PATH
     done </etc/passwd
 }
 
+# ---- one folder ----
+
+resolve() { realpath -m "$1" 2>/dev/null || printf '%s\n' "$1"; }
+
+hides_agent() { # PATH
+    [ -e /usr/local/sbin/ferry-guest ] && case $(realpath /usr/local/sbin) in "$1" | "$1"/*) true ;; *) false ;; esac
+}
+
+mount_share() { # TAG PATH
+    path=$(resolve "$2")
+    if hides_keys "$path"; then
+        accept_copied_keys
+        copy_keys_below "$path"
+    fi
+    if [ "$path" = /tmp ] || [ "$path" = /var/tmp ]; then
+        record_failure "$1" "$path" "not mounted, because the guest cleans this directory automatically and would delete your files"
+    elif hides_agent "$path"; then
+        record_failure "$1" "$path" "not mounted, because it would hide the guest agent in /usr/local/sbin"
+    else
+        mount_or_block "$1" "$path"
+    fi
+}
+
 # ---- the order ----
 
 # cloud-init's module "ssh" comes after the users, and before the SSH server and the user's scripts. Its mark appears when it starts.
@@ -74,41 +110,45 @@ await_keys() {
 
 # In the first boot, cloud-init would write its keys into the host's folder, which may be the user's own ~/.ssh. And useradd would
 # leave a home directory that exists already to root, and without a .profile. systemd has yet to load the guest agent's unit.
-must_wait() { # PATH
-    [ "$is_first_boot" ] || return
-    case $1/ in /root/* | /home/* | */.ssh/ | /etc/ | /etc/ssh/ | /etc/systemd/ | /etc/systemd/system/) true ;; *) false ;; esac
+mount_or_defer() { # TAG PATH
+    path=$(resolve "$2")
+    case $path/ in
+    /root/* | /home/* | */.ssh/ | /etc/ | /etc/ssh/ | /etc/systemd/ | /etc/systemd/system/)
+        ! hides_keys "$path" || accept_copied_keys
+        printf '%s %s\n' "$1" "$path" >>$state/pending
+        ;;
+    *) mount_share "$1" "$path" ;;
+    esac
 }
 
-hides_agent() { # PATH
-    [ -e /usr/local/sbin/ferry-guest ] && case $(realpath /usr/local/sbin) in "$1" | "$1"/*) true ;; *) false ;; esac
+# The files from /etc/skel keep their old timestamps.
+list_new_files() { # TAG PATH
+    find "$2" -xdev -type f -newer $state/started ! -name authorized_keys 2>/dev/null | head -n 5
 }
 
-mount_in_turn() { # TAG PATH
-    path=$(realpath -m "$2" 2>/dev/null) || path=$2
-    ! hides_keys "$path" || accept_copied_keys
-    if must_wait "$path"; then its_turn=late; else its_turn=early; fi
-    [ $its_turn = early ] || : >$state/pending
-    [ $its_turn = "$turn" ] || return 0
-    ! hides_keys "$path" || copy_keys_below "$path"
-    if [ "$path" = /tmp ] || [ "$path" = /var/tmp ]; then
-        echo "$1 $path: not mounted, because the guest cleans this directory automatically and would delete your files" >>$state/failed
-    elif hides_agent "$path"; then
-        echo "$1 $path: not mounted, because it would hide the guest agent in /usr/local/sbin" >>$state/failed
-    else
-        mount_share "$1" "$path"
-    fi
+# Calls the function for each folder. Only the first call in a boot does anything, because cloud-init can run a hook twice.
+first_pass() { # FUNCTION
+    list_shares >/dev/null && mkdir -m 755 $state 2>/dev/null || return 0
+    : >$state/started
+    list_shares | each_share "$1"
+}
+
+second_pass() {
+    [ -e $state/pending ] && mkdir $state/second-pass 2>/dev/null || return 0
+    each_share list_new_files <$state/pending >$state/hidden
+    each_share mount_share <$state/pending
+    rm $state/pending
 }
 
 mount_shares() {
-    list_shares >/dev/null || return 0
-    mkdir -m 755 $state 2>/dev/null || return 0 # cloud-init can run a hook twice
-    is_first_boot=$(has_keys || echo yes) turn=early
-    each_share mount_in_turn
+    if has_keys; then first_pass mount_share; else first_pass mount_or_defer; fi
     [ -e $state/pending ] || return 0
-    {
-        await_keys
-        turn=late
-        each_share mount_in_turn
-        rm $state/pending
-    } </dev/null >$state/log 2>&1 &
+    { await_keys && second_pass; } </dev/null >>$state/log 2>&1 &
+}
+
+# Without cloud-init, it's ferry-identity.service that installs a copy's keys. These functions run before and after it.
+mount_before_identity() { first_pass mount_or_defer; }
+mount_after_identity() {
+    first_pass mount_share
+    second_pass
 }

@@ -1,13 +1,16 @@
 #!/bin/sh
 # cloud-init runs this early in each boot, from the seed. The seed puts mount_shares.sh before it, and a call of start() after it.
-program=/usr/local/sbin/ferry-guest unit=/etc/systemd/system/ferry-guest.service
+program=/usr/local/sbin/ferry-guest shares=/usr/local/sbin/ferry-shares.sh unit=/etc/systemd/system/ferry-guest.service
+
+update_file() { # SOURCE TARGET
+    cmp -s "$1" "$2" || { mkdir -p "${2%/*}" && rm -f "$2" && cp "$1" "$2"; }
+}
 
 # The program is copied because a clone gets another seed, and /run may forbid programs.
 install_program() { # MOUNT_POINT
     mount -t iso9660 -o ro LABEL=CIDATA "$1" || return
-    if ! cmp -s "$1/vendor-program" $program; then
-        mkdir -p ${program%/*} && rm -f $program && cp "$1/vendor-program" $program
-    fi
+    update_file "$1/vendor-program" $program
+    update_file "$1/vendor-shares" $shares
     sh "$1/vendor-identity" record_seed
     umount "$1"
     chmod 755 $program
@@ -38,10 +41,26 @@ TasksMax=infinity"
     ln -sf $unit ${unit%/*}/multi-user.target.wants
 }
 
-# This unit applies the identity in a copy's seed if cloud-init didn't.
-install_identity_unit() { # LOGIN_USER
-    file=${unit%/*}/ferry-identity.service seed=/run/ferry-seed
-    text="[Unit]
+enable_unit() { # NAME TEXT
+    file=${unit%/*}/$1
+    [ "$(cat "$file" 2>/dev/null)" = "$2" ] || echo "$2" >"$file"
+    ln -sf "$file" ${unit%/*}/multi-user.target.wants
+}
+
+# In a boot without cloud-init, these units apply the identity in a copy's seed and mount the shared folders.
+install_fallback_units() { # LOGIN_USER
+    seed=/run/ferry-seed
+    enable_unit ferry-shares.service "[Unit]
+Description=Mount ferry's shared folders
+DefaultDependencies=no
+ConditionPathExists=!/run/cloud-init/enabled
+After=local-fs.target
+Before=sysinit.target
+[Service]
+Type=oneshot
+TimeoutStartSec=1min
+ExecStart=/bin/sh -c '. $shares; mount_before_identity'"
+    enable_unit ferry-identity.service "[Unit]
 Description=Apply the new identity of a copied ferry machine
 ConditionPathExists=!/run/ferry-seed-applied
 After=network.target cloud-init-local.service cloud-init.service cloud-init-network.service
@@ -51,9 +70,8 @@ Type=oneshot
 TimeoutStartSec=5min
 ExecCondition=/bin/sh -c 'mkdir -p $seed && mount -t iso9660 -o ro LABEL=CIDATA $seed && test -e $seed/vendor-identity'
 ExecStart=/bin/sh $seed/vendor-identity apply_seed $1
-ExecStopPost=-/bin/umount $seed"
-    [ "$(cat "$file" 2>/dev/null)" = "$text" ] || echo "$text" >"$file"
-    ln -sf "$file" ${unit%/*}/multi-user.target.wants
+ExecStopPost=-/bin/umount $seed
+ExecStopPost=-/bin/sh -c '. $shares; mount_after_identity'"
 }
 
 # The folders are mounted after the agent's files are written, and before it accepts commands.
@@ -64,7 +82,7 @@ start() { # LOGIN_USER
         return 1
     elif [ -d /run/systemd/system ]; then
         install_unit "$1"
-        install_identity_unit "$1"
+        install_fallback_units "$1"
         mount_shares
         systemctl start --no-block --job-mode=ignore-dependencies ferry-guest.service
     else

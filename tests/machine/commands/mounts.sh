@@ -18,6 +18,7 @@ chown -R "$(stat -c %u:%g "$DEBIAN_TREE")" home project inner lock # the guest's
 require "a machine gets the user's own keys" ferry run $debian_image --name web -d --user anna \
     --share home/.ssh:/root/.ssh/ --share home:/home/anna --share home/.ssh:/home/anna/.ssh,ro
 says "which are mounted when ferry returns" 0 "*" ferry exec web cmp /root/.ssh/id_ed25519 /home/anna/.ssh/id_ed25519
+says "there's no warning about the guest's own keys and profiles" 0 "web: ready" ferry wait --ready web
 check "cloud-init hasn't changed who can log in to the host" cmp home/.ssh/id_ed25519.pub home/.ssh/authorized_keys
 says "ferry still logs in to the guest" 0 "*anna" ferry ssh web id -un
 ferry kill web >/dev/null
@@ -41,10 +42,13 @@ says "and the login works again" 0 "*anna" ferry ssh web id -un
 ferry exec web touch /etc/cloud/cloud-init.disabled
 ferry kill web >/dev/null
 require "it boots without cloud-init" ferry start web
-require "and gets ready" ferry wait --ready web
-check "with its folder" ferry exec web test -e /home/anna/.ssh/id_ed25519
-check "and with the new one" ferry exec web test -e "/srv/it's (\$new/name"
-ferry rm -f web >/dev/null 2>&1
+check "and still mounts a home directory" ferry exec web test -e /home/anna/.ssh/id_ed25519
+check "and its other folders, before services start" await ferry exec web grep -x lock /run/seen
+says "the login still works" 0 "*anna" ferry ssh web id -un
+require "a copy boots without cloud-init" boot_clone web copy
+says "and accepts its own login key" 0 "*anna" ferry ssh copy id -un
+check "which isn't added on the host" cmp home/.ssh/id_ed25519.pub home/.ssh/authorized_keys
+ferry rm -f web copy >/dev/null 2>&1
 
 require "a machine has a command" ferry run $debian_image --name job -d sh -c 'cat /srv/name; sleep 1000'
 ferry kill job >/dev/null
@@ -62,6 +66,7 @@ says "user data finds a folder in the first boot" 0 inner ferry run $debian_imag
 
 # The user data holds up the first boot between the start of the agent and the setup of the users.
 printf '#cloud-config\nbootcmd: ["touch /reached; until [ -e /usr/src/gate/open ]; do sleep 0.1; done"]\n' >slow
+echo 'write_files: [{path: /root/src/settings}]' >>slow
 mkdir -m 755 gate
 require "a first boot starts" ferry run $debian_image --name slow -d --no-wait --user root --user-data slow \
     --share inner:/root/src --share gate:/usr/src/gate
@@ -72,14 +77,18 @@ says "a command waits for folders that are still to be mounted" 124 "*" ferry ex
 : >gate/open
 wait $command
 says "and then finds them" 0 inner cat early
-require "the first boot finishes" ferry wait --ready slow
+says "a file that such a folder hides is reported" 0 "warning: * hides /root/src/settings, *'defer: true'*" ferry wait --ready slow
+ferry exec slow sed -i '2i case $* in *virtiofs*/srv/broken) echo no driver >&2; exit 32; esac' /usr/local/sbin/mount
 ferry kill slow >/dev/null
-ferry set slow --share inner:/usr/src/gate/new --share lock:/usr/local >/dev/null
+ferry set slow --share inner:/usr/src/gate/new --share lock:/usr/local --share lock:/srv/broken >/dev/null
 require "the machine starts with folders that can't be mounted" ferry start slow
-says "which is reported" 1 "*/usr/local: *hide the guest agent*/usr/src/gate/new: *" ferry wait --ready slow
+says "a write to one of them fails" 1 "*Read-only*" ferry exec slow touch /srv/broken/file
+check "the guest logs why" await ferry exec slow journalctl -qt ferry -g "/srv/broken: no driver"
+says "and ferry reports them all" 1 "*/srv/broken: no driver*/usr/local: *hide the guest agent*/usr/src/gate/new: *" ferry wait --ready slow
+ferry exec slow sed -i 2d /usr/local/sbin/mount
 mkdir gate/new
 says "a later attempt mounts what it can" 1 "warning: *mounted now*/usr/src/gate/new*" ferry wait --ready slow
-says "so the folder is there" 0 inner ferry exec slow cat /usr/src/gate/new/name
+says "so the folders are there" 0 "inner?lock" ferry exec slow cat /usr/src/gate/new/name /srv/broken/name
 ferry rm -f slow >/dev/null 2>&1
 
 if [ -n "$old" ]; then
