@@ -22,7 +22,14 @@ mount_if_missing() { # TAG PATH
 }
 
 # A seed from 0.4.0 may also name folders that the machine no longer has.
+print_failed_mounts() {
+    [ -e $state/failed ] && while read -r tag reason; do
+        ! list_shares | grep -q "^$tag " || printf 'guest: %s\n' "$reason"
+    done <$state/failed | grep .
+}
+
 check_mounts() {
+    second_pass # in case ferry-identity.service is disabled
     while [ -e $state/pending ]; do sleep 0.1; done
     [ ! -e /var/lib/cloud/instance ] || list_shares | each_share mount_if_missing
     if [ -s $state/hidden ]; then
@@ -30,11 +37,7 @@ check_mounts() {
         ! grep -q '^write_files:' /var/lib/cloud/instance/cloud-config.txt ||
             echo "note: to write a file to the shared folder, add 'defer: true' to its entry in write_files"
     fi
-    [ -e $state/failed ] || return 0
-    while read -r tag reason; do
-        ! list_shares | grep -q "^$tag " || printf 'guest: %s\n' "$reason"
-    done <$state/failed | grep . && exit $NOT_MOUNTED
-    return 0
+    ! print_failed_mounts || exit $NOT_MOUNTED
 }
 
 # An ordinary user's shared folders belong to UID 1000, which the user data or the image may have assigned to another account.
@@ -167,6 +170,7 @@ if [ -n "$errors" ]; then
     touch $reported
     printf '%s\n' "$errors" | head -n 10 | cut -c 1-300 | sed 's/^/cloud-init: error: /'
     grep -Ev '^(ci-info: |<14>|-----|ssh-|ecdsa-)' /var/log/cloud-init-output.log | tail -n 20 | cut -c 1-200 | sed 's/^/  | /'
+    print_failed_mounts # a missing folder may be the cause
     exit $FAILED
 fi
 

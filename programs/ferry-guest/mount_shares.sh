@@ -39,12 +39,12 @@ record_failure() { # TAG PATH REASON
     logger -p user.err -t ferry "cannot mount the shared folder at $2: $3" 2>/dev/null || :
 }
 
-# /etc/fstab may have mounted the folder already. If it can't be mounted, an empty, read-only file system takes its place, so that
-# programs get an error instead of writing to the guest's disk.
+# /etc/fstab may have mounted the folder already. If it can't be mounted, the mount point becomes read-only, so that programs get
+# an error instead of writing to the guest's disk.
 mount_or_block() { # TAG PATH
     error=$({ make_mount_point "$2" && mount -t virtiofs "$1" "$2"; } 2>&1) || is_mounted "$1" "$2" || {
         record_failure "$1" "$2" "$(printf %s "$error" | head -n 1)"
-        grep -q "^missing-$1 " /proc/mounts || mount -t tmpfs -o ro,mode=755 "missing-$1" "$2" 2>/dev/null
+        [ -d "$2" ] && [ -w "$2" ] && mount -o rbind "$2" "$2" && mount -o remount,bind,ro "$2"
     }
 }
 
@@ -77,7 +77,11 @@ copy_keys_below() { # PATH
 
 # ---- one folder ----
 
-resolve() { realpath -m "$1" 2>/dev/null || printf '%s\n' "$1"; }
+# BusyBox doesn't know -m, and may print the path even though it fails.
+resolve() { # PATH
+    resolved=$(realpath -m "$1" 2>/dev/null) || resolved=$1
+    printf '%s\n' "$resolved"
+}
 
 hides_agent() { # PATH
     [ -e /usr/local/sbin/ferry-guest ] && case $(realpath /usr/local/sbin) in "$1" | "$1"/*) true ;; *) false ;; esac
@@ -123,7 +127,7 @@ mount_or_defer() { # TAG PATH
 
 # The files from /etc/skel keep their old timestamps.
 list_new_files() { # TAG PATH
-    find "$2" -xdev -type f -newer $state/started ! -name authorized_keys 2>/dev/null | head -n 5
+    timeout 5 find "$2" -xdev -type f -newer $state/started ! -name authorized_keys 2>/dev/null | head -n 5
 }
 
 # Calls the function for each folder. Only the first call in a boot does anything, because cloud-init can run a hook twice.
@@ -146,8 +150,20 @@ mount_shares() {
     { await_keys && second_pass; } </dev/null >>$state/log 2>&1 &
 }
 
-# Without cloud-init, it's ferry-identity.service that installs a copy's keys. These functions run before and after it.
-mount_before_identity() { first_pass mount_or_defer; }
+# Succeeds unless this is the first boot of a copy, or the seed can't be read.
+has_own_identity() {
+    seed=/run/ferry-seed
+    mkdir -p $seed && mount -t iso9660 -o ro LABEL=CIDATA $seed || return
+    matches=$(grep -sFf /var/lib/ferry-guest/instance-id $seed/meta-data)
+    umount $seed
+    [ -n "$matches" ]
+}
+
+# Without cloud-init, ferry-identity.service installs a copy's keys. These two functions run before and after that service.
+mount_before_identity() {
+    list_shares >/dev/null || return 0
+    if has_own_identity; then first_pass mount_share; else first_pass mount_or_defer; fi
+}
 mount_after_identity() {
     first_pass mount_share
     second_pass

@@ -60,18 +60,22 @@ static bool request_cloud_init_is_busy(void)
     return has_started && access("/run/cloud-init/result.json", F_OK) != 0;
 }
 
-// In a first boot, mount_shares.sh mounts some folders only after cloud-init has set up the users.
-// The wait has a limit so that a boot that hangs can still be debugged.
+// In a first boot, mount_shares.sh mounts some folders only after the login keys are installed.
+// When the wait times out, commands run anyway, so that a boot that hangs can still be debugged.
 static int request_await_mounts(const struct guest_channel *channel, struct error *err)
 {
     for (int waited_ms = 0; waited_ms < MOUNTS_WAIT_MS; waited_ms += BOOT_POLL_MS) {
         if (access("/run/ferry-shares/pending", F_OK) != 0)
-            break;
+            return 0;
         // The client may have sent input already, so POLLIN doesn't mean that it has left.
         if (poll(&(struct pollfd){.fd = channel->fd, .events = POLLRDHUP}, 1, BOOT_POLL_MS) > 0)
             return error_set(err, ECANCELED, "the request was canceled");
     }
-    return 0;
+    if (channel->type == GUEST_MESSAGE_RUN)
+        return 0;
+    return error_set(err, EBUSY,
+                     "the guest is still booting and hasn't mounted all of its shared folders. "
+                     "Run `ferry wait --ready` first");
 }
 
 static int request_await_boot(const struct guest_channel *channel, struct error *err)

@@ -1,6 +1,6 @@
 #!/bin/sh
 # cloud-init runs this early in each boot, from the seed. The seed puts mount_shares.sh before it, and a call of start() after it.
-program=/usr/local/sbin/ferry-guest shares=/usr/local/sbin/ferry-shares.sh unit=/etc/systemd/system/ferry-guest.service
+program=/usr/local/sbin/ferry-guest shares=/usr/local/sbin/ferry-shares.sh units=/etc/systemd/system
 
 update_file() { # SOURCE TARGET
     cmp -s "$1" "$2" || { mkdir -p "${2%/*}" && rm -f "$2" && cp "$1" "$2"; }
@@ -16,10 +16,20 @@ install_program() { # MOUNT_POINT
     chmod 755 $program
 }
 
+enable_unit() { # NAME TEXT
+    if [ ! -e "$units/$1" ]; then
+        echo "$2" >"$units/$1"
+    elif [ "$(cat "$units/$1")" != "$2" ]; then
+        echo "$2" >"$units/$1" && systemctl daemon-reload
+    fi
+    mkdir -p $units/multi-user.target.wants
+    ln -sf "$units/$1" $units/multi-user.target.wants
+}
+
 # The unit stays on the disk, so the program also starts if cloud-init is disabled later. Otherwise systemd must wait for
 # this script, which may bring another program or user.
 install_unit() { # LOGIN_USER
-    text="[Unit]
+    enable_unit ferry-guest.service "[Unit]
 Description=ferry guest agent
 DefaultDependencies=no
 After=local-fs.target cloud-init.service cloud-init-network.service
@@ -32,19 +42,6 @@ RestartSec=1
 KillMode=process
 OOMPolicy=continue
 TasksMax=infinity"
-    if [ ! -e $unit ]; then
-        echo "$text" >$unit
-    elif [ "$(cat $unit)" != "$text" ]; then
-        echo "$text" >$unit && systemctl daemon-reload
-    fi
-    mkdir -p ${unit%/*}/multi-user.target.wants
-    ln -sf $unit ${unit%/*}/multi-user.target.wants
-}
-
-enable_unit() { # NAME TEXT
-    file=${unit%/*}/$1
-    [ "$(cat "$file" 2>/dev/null)" = "$2" ] || echo "$2" >"$file"
-    ln -sf "$file" ${unit%/*}/multi-user.target.wants
 }
 
 # In a boot without cloud-init, these units apply the identity in a copy's seed and mount the shared folders.
@@ -54,7 +51,7 @@ install_fallback_units() { # LOGIN_USER
 Description=Mount ferry's shared folders
 DefaultDependencies=no
 ConditionPathExists=!/run/cloud-init/enabled
-After=local-fs.target
+After=local-fs.target systemd-tmpfiles-setup.service
 Before=sysinit.target
 [Service]
 Type=oneshot

@@ -7,7 +7,7 @@ start_debian_guests
 old=$(scripts/previous-release 2>"$work/no-release")
 cd "$work" || exit
 export HOME="$work/home"
-mkdir -p home/.ssh project inner lock
+mkdir -p home/.ssh home/marker project inner lock
 ssh-keygen -q -t ed25519 -N '' -f home/.ssh/id_ed25519
 cp home/.ssh/id_ed25519.pub home/.ssh/authorized_keys
 echo '#!/bin/sh' >project/build && echo 'cat /srv/inner/name /run/lock/name' >>project/build && chmod +x project/build
@@ -26,7 +26,8 @@ ferry set web --remove share0 >/dev/null
 ferry set web --share "inner:/srv/it's (\$new" >/dev/null 2>&1
 says "it starts again without a warning" 0 web ferry start web
 says "and has mounted the new folder" 0 inner ferry exec web cat "/srv/it's (\$new/name"
-ferry exec web sh -c 'printf "[Service]\nType=oneshot\nExecStart=cp /srv/later/name /run/seen\n[Install]\nWantedBy=multi-user.target\n" \
+ferry exec web sh -c 'printf "%s\n" [Unit] Before=ferry-identity.service [Service] Type=oneshot \
+    "ExecStart=sh -c \"test -d /home/anna/marker && cp /srv/later/name /run/seen\"" [Install] WantedBy=multi-user.target \
     >/etc/systemd/system/reader.service && systemctl -q enable reader'
 ferry kill web >/dev/null
 says "another folder is added without a warning" 0 "web: *lock shared: effective at the next start" ferry set web --share lock:/srv/later
@@ -43,7 +44,7 @@ ferry exec web touch /etc/cloud/cloud-init.disabled
 ferry kill web >/dev/null
 require "it boots without cloud-init" ferry start web
 check "and still mounts a home directory" ferry exec web test -e /home/anna/.ssh/id_ed25519
-check "and its other folders, before services start" await ferry exec web grep -x lock /run/seen
+check "and mounts all folders before services start" await ferry exec web grep -x lock /run/seen
 says "the login still works" 0 "*anna" ferry ssh web id -un
 require "a copy boots without cloud-init" boot_clone web copy
 says "and accepts its own login key" 0 "*anna" ferry ssh copy id -un
@@ -51,6 +52,9 @@ check "which isn't added on the host" cmp home/.ssh/id_ed25519.pub home/.ssh/aut
 ferry rm -f web copy >/dev/null 2>&1
 
 require "a machine has a command" ferry run $debian_image --name job -d sh -c 'cat /srv/name; sleep 1000'
+# Imitate BusyBox, whose realpath treats -m as a missing file.
+printf '#!/bin/sh\nfor path; do :; done\n/usr/bin/realpath "$path" && [ $# = 1 ]\n' |
+    ferry exec -i job install /dev/stdin /usr/local/sbin/realpath
 ferry kill job >/dev/null
 ferry set job --share inner:/srv >/dev/null 2>&1
 require "it starts with a new folder" ferry start job
@@ -89,7 +93,12 @@ ferry exec slow sed -i 2d /usr/local/sbin/mount
 mkdir gate/new
 says "a later attempt mounts what it can" 1 "warning: *mounted now*/usr/src/gate/new*" ferry wait --ready slow
 says "so the folders are there" 0 "inner?lock" ferry exec slow cat /usr/src/gate/new/name /srv/broken/name
-ferry rm -f slow >/dev/null 2>&1
+# These two commands wait in the background until the agent gives up on the mounts.
+ferry exec slow touch /run/ferry-shares/pending
+ferry cp inner/name slow:/root/src/copy >late-copy 2>&1 &
+late_copy=$!
+ferry exec slow true &
+late_command=$!
 
 if [ -n "$old" ]; then
     require "the previous release creates a machine" "$old/ferry" run $debian_image --name old -d --share lock:/srv/first
@@ -116,4 +125,9 @@ says "a folder that can't be mounted prevents the command" 125 \
     ferry run $debian_image --rm --share .:/etc/hostname --share .:/var/../tmp echo the command
 says "docker's options are no part of the path" 2 "*Docker's ':z' option*" ferry run $debian_image --share .:/src:z
 says "guests would clean up /tmp" 2 "*would delete your files*" ferry run $debian_image --share .:/tmp/
+
+check "a command eventually runs even if folders are still pending" wait $late_command
+says "but a copy fails" 1 "" wait $late_copy
+says "and says why" 0 "*hasn't mounted*" cat ../late-copy
+ferry rm -f slow >/dev/null 2>&1
 finish
