@@ -28,15 +28,18 @@ print_failed_mounts() {
     done <$state/failed | grep .
 }
 
+print_hidden_files() {
+    [ -s $state/hidden ] || return 0
+    sort -u $state/hidden | head -n 5 | sed 's/.*/warning: a shared folder hides &, which the guest wrote before mounting the folder/'
+    ! grep -qFf $state/hidden /var/lib/cloud/instance/cloud-config.txt ||
+        echo "note: to write a file to the shared folder, add 'defer: true' to its entry in write_files"
+}
+
 check_mounts() {
     second_pass # in case ferry-identity.service is disabled
     while [ -e $state/pending ]; do sleep 0.1; done
     [ ! -e /var/lib/cloud/instance ] || list_shares | each_share mount_if_missing
-    if [ -s $state/hidden ]; then
-        sort -u $state/hidden | head -n 5 | sed 's/.*/warning: a shared folder hides &, which the guest wrote before mounting it/'
-        ! grep -q '^write_files:' /var/lib/cloud/instance/cloud-config.txt ||
-            echo "note: to write a file to the shared folder, add 'defer: true' to its entry in write_files"
-    fi
+    print_hidden_files
     ! print_failed_mounts || exit $NOT_MOUNTED
 }
 
@@ -170,7 +173,9 @@ if [ -n "$errors" ]; then
     touch $reported
     printf '%s\n' "$errors" | head -n 10 | cut -c 1-300 | sed 's/^/cloud-init: error: /'
     grep -Ev '^(ci-info: |<14>|-----|ssh-|ecdsa-)' /var/log/cloud-init-output.log | tail -n 20 | cut -c 1-200 | sed 's/^/  | /'
-    print_failed_mounts # a missing folder may be the cause
+    # A hidden file or a missing folder may be the cause.
+    print_hidden_files
+    print_failed_mounts
     exit $FAILED
 fi
 

@@ -1,9 +1,9 @@
 #!/bin/sh
 # cloud-init runs this early in each boot. Its own `mounts` mistakes a tag for the name of a missing disk.
 # start.sh calls mount_shares(). If the machine has no guest agent, the seed calls it directly. For boots without cloud-init, start.sh
-# installs this file along with two units that call its last two functions. boot_result.sh uses the functions, too.
+# installs this file along with units that call mount_before_identity() and mount_after_identity().
 #
-# Files in the state directory:
+# boot_result.sh also uses the functions here, and these files in the state directory:
 #   pending   the folders that can only be mounted once the login keys are installed; ferry-guest waits while this exists
 #   failed    the tag of each folder that couldn't be mounted, and the reason
 #   hidden    files that were written below a pending folder's mount point
@@ -43,8 +43,9 @@ record_failure() { # TAG PATH REASON
 # an error instead of writing to the guest's disk.
 mount_or_block() { # TAG PATH
     error=$({ make_mount_point "$2" && mount -t virtiofs "$1" "$2"; } 2>&1) || is_mounted "$1" "$2" || {
-        record_failure "$1" "$2" "$(printf %s "$error" | head -n 1)"
         [ -d "$2" ] && [ -w "$2" ] && mount -o rbind "$2" "$2" && mount -o remount,bind,ro "$2"
+        effect=$([ ! -d "$2" ] || [ -w "$2" ] || echo " (the directory is read-only until the folder is mounted)")
+        record_failure "$1" "$2" "$(printf %s "$error" | head -n 1)$effect"
     }
 }
 
@@ -125,10 +126,13 @@ mount_or_defer() { # TAG PATH
     esac
 }
 
-# The files from /etc/skel keep their old timestamps.
-list_new_files() { # TAG PATH
-    timeout 5 find "$2" -xdev -type f -newer $state/started ! -name authorized_keys 2>/dev/null | head -n 5
-}
+# The search runs in the background so that it doesn't delay the mount, which doesn't affect the search's working directory.
+list_new_files() ( # TAG PATH
+    cd "$2" 2>/dev/null || exit 0
+    find . -xdev -type f -newer $state/started ! -name authorized_keys 2>/dev/null | while IFS= read -r file; do
+        cmp -s "$file" "/etc/skel/${file##*/}" || printf '%s\n' "$2${file#.}"
+    done | head -n 5 >>$state/hidden &
+)
 
 # Calls the function for each folder. Only the first call in a boot does anything, because cloud-init can run a hook twice.
 first_pass() { # FUNCTION
@@ -139,7 +143,7 @@ first_pass() { # FUNCTION
 
 second_pass() {
     [ -e $state/pending ] && mkdir $state/second-pass 2>/dev/null || return 0
-    each_share list_new_files <$state/pending >$state/hidden
+    each_share list_new_files <$state/pending >>$state/log 2>&1
     each_share mount_share <$state/pending
     rm $state/pending
 }
@@ -150,7 +154,7 @@ mount_shares() {
     { await_keys && second_pass; } </dev/null >>$state/log 2>&1 &
 }
 
-# Succeeds unless this is the first boot of a copy, or the seed can't be read.
+# Fails in a copy's first boot, or if the seed can't be read.
 has_own_identity() {
     seed=/run/ferry-seed
     mkdir -p $seed && mount -t iso9660 -o ro LABEL=CIDATA $seed || return
@@ -159,7 +163,7 @@ has_own_identity() {
     [ -n "$matches" ]
 }
 
-# Without cloud-init, ferry-identity.service installs a copy's keys. These two functions run before and after that service.
+# If cloud-init doesn't apply the seed, ferry-identity.service installs a copy's keys. These functions run before and after that service.
 mount_before_identity() {
     list_shares >/dev/null || return 0
     if has_own_identity; then first_pass mount_share; else first_pass mount_or_defer; fi

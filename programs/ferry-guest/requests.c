@@ -75,7 +75,7 @@ static int request_await_mounts(const struct guest_channel *channel, struct erro
         return 0;
     return error_set(err, EBUSY,
                      "the guest is still booting and hasn't mounted all of its shared folders. "
-                     "Run `ferry wait --ready` first");
+                     "Run `ferry wait --ready NAME` first");
 }
 
 static int request_await_boot(const struct guest_channel *channel, struct error *err)

@@ -52,7 +52,7 @@ Description=Mount ferry's shared folders
 DefaultDependencies=no
 ConditionPathExists=!/run/cloud-init/enabled
 After=local-fs.target systemd-tmpfiles-setup.service
-Before=sysinit.target
+Before=sysinit.target ferry-guest.service
 [Service]
 Type=oneshot
 TimeoutStartSec=1min
@@ -80,7 +80,7 @@ start() { # LOGIN_USER
     elif [ -d /run/systemd/system ]; then
         install_unit "$1"
         install_fallback_units "$1"
-        mount_shares
+        if [ -e /run/ferry-seed-applied ]; then mount_shares; else mount_before_identity; fi
         systemctl start --no-block --job-mode=ignore-dependencies ferry-guest.service
     else
         mount_shares

@@ -49,7 +49,18 @@ says "the login still works" 0 "*anna" ferry ssh web id -un
 require "a copy boots without cloud-init" boot_clone web copy
 says "and accepts its own login key" 0 "*anna" ferry ssh copy id -un
 check "which isn't added on the host" cmp home/.ssh/id_ed25519.pub home/.ssh/authorized_keys
-ferry rm -f web copy >/dev/null 2>&1
+ferry rm -f copy >/dev/null 2>&1
+
+# With manual_cache_clean, cloud-init runs the original's hooks in a copy, and doesn't install the copy's keys.
+require "the original boots again" ferry start web
+ferry exec web sh -c 'rm /etc/cloud/cloud-init.disabled && echo "manual_cache_clean: true" >/etc/cloud/cloud.cfg.d/99-cache.cfg'
+ferry kill web >/dev/null
+require "and once with cloud-init" sh -c 'ferry start web && ferry wait --ready web'
+require "a copy boots with the original's cache" boot_clone web cached
+ferry kill cached >/dev/null
+require "and boots a second time" ferry start cached
+says "it still accepts its own login key" 0 "*anna" ferry ssh cached id -un
+ferry rm -f web cached >/dev/null 2>&1
 
 require "a machine has a command" ferry run $debian_image --name job -d sh -c 'cat /srv/name; sleep 1000'
 # Imitate BusyBox, whose realpath treats -m as a missing file.
@@ -95,7 +106,7 @@ says "a later attempt mounts what it can" 1 "warning: *mounted now*/usr/src/gate
 says "so the folders are there" 0 "inner?lock" ferry exec slow cat /usr/src/gate/new/name /srv/broken/name
 # These two commands wait in the background until the agent gives up on the mounts.
 ferry exec slow touch /run/ferry-shares/pending
-ferry cp inner/name slow:/root/src/copy >late-copy 2>&1 &
+{ ferry cp inner/name slow:/root/src/copy; echo status $?; } >late-copy 2>&1 &
 late_copy=$!
 ferry exec slow true &
 late_command=$!
@@ -127,7 +138,7 @@ says "docker's options are no part of the path" 2 "*Docker's ':z' option*" ferry
 says "guests would clean up /tmp" 2 "*would delete your files*" ferry run $debian_image --share .:/tmp/
 
 check "a command eventually runs even if folders are still pending" wait $late_command
-says "but a copy fails" 1 "" wait $late_copy
-says "and says why" 0 "*hasn't mounted*" cat ../late-copy
+wait $late_copy
+says "but a copy fails" 0 "*hasn't mounted*status 1" cat ../late-copy
 ferry rm -f slow >/dev/null 2>&1
 finish
