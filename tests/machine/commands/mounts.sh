@@ -46,8 +46,11 @@ require "it boots without cloud-init" ferry start web
 check "and still mounts a home directory" ferry exec web test -e /home/anna/.ssh/id_ed25519
 check "and mounts all folders before services start" await ferry exec web grep -x lock /run/seen
 says "the login still works" 0 "*anna" ferry ssh web id -un
+# A login doesn't show which key is installed, because the shared folder has the user's own key.
+old_key=$(ferry exec web grep ' ferry$' /run/ferry-shares/keys/anna)
+has_new_key() { ferry exec "$1" grep ' ferry$' /run/ferry-shares/keys/anna | grep -vF "$old_key"; }
 require "a copy boots without cloud-init" boot_clone web copy
-says "and accepts its own login key" 0 "*anna" ferry ssh copy id -un
+check "and has its own login key" has_new_key copy
 check "which isn't added on the host" cmp home/.ssh/id_ed25519.pub home/.ssh/authorized_keys
 ferry rm -f copy >/dev/null 2>&1
 
@@ -59,7 +62,7 @@ require "and once with cloud-init" sh -c 'ferry start web && ferry wait --ready 
 require "a copy boots with the original's cache" boot_clone web cached
 ferry kill cached >/dev/null
 require "and boots a second time" ferry start cached
-says "it still accepts its own login key" 0 "*anna" ferry ssh cached id -un
+check "it still has its own login key" has_new_key cached
 ferry rm -f web cached >/dev/null 2>&1
 
 require "a machine has a command" ferry run $debian_image --name job -d sh -c 'cat /srv/name; sleep 1000'
