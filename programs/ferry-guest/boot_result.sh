@@ -32,7 +32,7 @@ print_hidden_files() {
     [ -s $state/hidden ] || return 0
     sort -u $state/hidden | head -n 5 | sed 's/.*/warning: a shared folder hides &, which the guest wrote before mounting the folder/'
     ! grep -qFf $state/hidden /var/lib/cloud/instance/cloud-config.txt ||
-        echo "note: to write a file to the shared folder, add 'defer: true' to its entry in write_files"
+        echo "note: with 'defer: true', write_files writes to the shared folder instead, replacing any file of that name on the host"
 }
 
 check_mounts() {
