@@ -202,14 +202,16 @@ START_TEST(shares)
             json_string_value(json_object_get(part, "content")));
     fclose(file);
     json_decref(parts);
-    snprintf(shell, sizeof(shell), "cd %s && sed 's|^smbios=.*|smbios=DMI|' script | sh",
+    snprintf(shell, sizeof(shell),
+             "cd %s && sed 's|^smbios=.*|smbios=DMI|; s|^state=.*|state=.|' script | sh && "
+             "rm started",
              directory);
     FILE *pipe = popen(shell, "r");
     output[fread(output, 1, sizeof(output) - 1, pipe)] = 0;
     ck_assert_int_eq(pclose(pipe), 0);
     unlink(script);
     unlink(tables);
-    ck_assert_str_eq(output, "mkdir|-m|755|/run/ferry-shares|"
+    ck_assert_str_eq(output, "mkdir|-m|755|.|"
                              "mkdir|-p|/srv/a 'b' $(id) \\ %s|"
                              "mount|-t|virtiofs|share-1|/srv/a 'b' $(id) \\ %s|"
                              "mkdir|-p|/srv/a 'b' $(id) \\ %s/io.ferry.share:\xff |"

@@ -44,13 +44,13 @@ exec 3>"$work/to_guest"
 echoes() { echo "$1" >&3 && await grep -q "$1" "$work/echoes"; }
 require "a client is connected" echoes first
 
-# The running machine keeps writing its logs, DHCP leases and network usage.
+# The running machine keeps writing its logs, DHCP leases and network usage, and the elements of some nftables sets expire.
 describe_host() {
     pid_of web
     find "$work/files" "$FERRY_DATA_DIR" "$FERRY_RUNTIME_DIR" ! -type d ! -name '*log' ! -name leases ! -name net-usage \
         -printf '%p %i %s %T@ %u\n' | sort
     find "$FERRY_DATA_DIR" "$FERRY_RUNTIME_DIR" | sort
-    nft --stateless --handle list ruleset
+    nft --stateless --handle list ruleset | sed '/^\t\ttimeout /,/^\t}/d'
     ip -brief link
     ss -Hltn | awk '{ print $4 }' | sort
     trial_processes
