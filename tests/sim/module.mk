@@ -6,7 +6,7 @@ SIM_SRCS := $(filter-out tests/sim/raft_sim.c tests/sim/raft_mutants.c tests/sim
 SIM_OBJS := $(SIM_SRCS:%.c=$(B)/obj/%.o)
 SIM_TESTS := $(patsubst %.c,$(B)/%,$(sort $(wildcard tests/sim/test_*.c)))
 
-$(SIM_OBJS) $(B)/obj/tests/sim/raft_mutants.o: | $(MUTANT_LIST)
+$(patsubst %.c,$(B)/obj/%.o,$(wildcard tests/sim/*.c tests/sim/*/*.c)): | $(MUTANT_LIST)
 
 SIM_PROGRAMS := $(B)/tests/sim/raft_sim $(B)/tests/sim/raft_sim_mutants $(B)/tests/sim/raft_mutants \
                 $(B)/tests/sim/raft_adversary $(B)/tests/sim/wal_crashes $(SIM_TESTS)

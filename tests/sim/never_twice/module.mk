@@ -5,7 +5,6 @@ NEVER_TWICE_SRCS := $(sort $(wildcard tests/sim/never_twice/*.c)) tests/sim/even
 NEVER_TWICE_OBJS := $(NEVER_TWICE_SRCS:%.c=$(B)/obj/%.o)
 NEVER_TWICE_PROGRAMS := $(B)/tests/sim/never_twice/never_twice $(B)/tests/sim/never_twice/never_twice_mutants
 
-$(NEVER_TWICE_OBJS): | $(MUTANT_LIST)
 $(B)/tests/sim/never_twice/never_twice_mutants: $(DEFECT_OBJS)
 $(NEVER_TWICE_PROGRAMS): $(NEVER_TWICE_OBJS) $(MUTANT_OBJ) $(B)/libferry.a
 	@mkdir -p $(@D)
