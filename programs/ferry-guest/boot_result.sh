@@ -12,7 +12,7 @@ reported=/var/lib/cloud/instance/ferry-errors-reported
 # or because 0.4.0 created the machine.
 mount_if_missing() { # TAG PATH
     mkdir -p $state
-    earlier=$(sed -n "s/^$1 //p" $state/failed)
+    earlier=$(sed -n "s/ (the directory is read-only .*//; s/^$1 //p" $state/failed)
     sed -i "/^$1 /d" $state/failed
     ! is_mounted "$1" "$2" || return 0
     mount_share "$1" "$2"
@@ -36,8 +36,7 @@ print_hidden_files() {
 }
 
 check_mounts() {
-    second_pass # in case ferry-identity.service is disabled
-    while [ -e $state/pending ]; do sleep 0.1; done
+    second_pass
     [ ! -e /var/lib/cloud/instance ] || list_shares | each_share mount_if_missing
     print_hidden_files
     ! print_failed_mounts || exit $NOT_MOUNTED

@@ -20,13 +20,31 @@ each_share() { # FUNCTION <LIST
     LC_ALL=C sort -t ' ' -k 2 | while IFS= read -r line; do "$1" "${line%% *}" "${line#* }"; done
 }
 
+is_within() { # PATH DIRECTORY
+    case $1/ in "${2%/}"/*) true ;; *) false ;; esac
+}
+
+# Prints the home directories of root, the regular users and the accounts in the user data. Any directory in /home can become one,
+# so the output also has the one that's relevant to the path.
+list_homes() { # PATH
+    awk -F : '($3 == 0 || ($3 >= 1000 && $3 < 60000)) && $6 != "/" { print $6 }' /etc/passwd
+    sed -n 's|^[ -]*homedir: /\(.\)|/\1|p' /var/lib/cloud/instance/cloud-config.txt 2>/dev/null
+    printf '%s\n' "$1/any" | grep -o '^/home/[^/]*'
+}
+
+is_in_home() { # PATH
+    for home in $(list_homes "$1"); do is_within "$1" "$home" && return; done
+    return 1
+}
+
 # New directories below a home directory belong to its owner.
 make_mount_point() { # PATH
     [ ! -d "$1" ] || return 0
-    case $1 in
-    /home/*/*) make_mount_point "${1%/*}" && mkdir -p "$1" && chown "$(stat -c %u:%g "${1%/*}")" "$1" ;;
-    *) mkdir -p "$1" ;;
-    esac
+    if is_in_home "${1%/*}"; then
+        make_mount_point "${1%/*}" && mkdir -p "$1" && chown "$(stat -c %u:%g "${1%/*}")" "$1"
+    else
+        mkdir -p "$1"
+    fi
 }
 
 # /proc/mounts also lists a folder that a later mount has hidden.
@@ -52,12 +70,8 @@ mount_or_block() { # TAG PATH
 # ---- folders that hide the keys for logins ----
 
 hides_keys() { # PATH
-    case $1 in
-    /root | /home | */.ssh) true ;;
-    /home/*/*) false ;;
-    /home/*) true ;;
-    *) false ;;
-    esac
+    for home in $(list_homes "$1"); do is_within "$home" "$1" && return; done
+    [ "${1##*/}" = .ssh ]
 }
 
 # This must happen before the SSH server starts.
@@ -72,7 +86,7 @@ copy_keys_below() { # PATH
     while IFS=: read -r user _ _ _ _ home _; do
         keys=$home/.ssh/authorized_keys
         [ ! -e "$state/keys/$user" ] || continue
-        case $keys in "$1"/*) [ ! -f "$keys" ] || cp -aL "$keys" "$state/keys/$user" ;; esac
+        ! is_within "$keys" "$1" || [ ! -f "$keys" ] || cp -aL "$keys" "$state/keys/$user"
     done </etc/passwd
 }
 
@@ -85,7 +99,7 @@ resolve() { # PATH
 }
 
 hides_agent() { # PATH
-    [ -e /usr/local/sbin/ferry-guest ] && case $(realpath /usr/local/sbin) in "$1" | "$1"/*) true ;; *) false ;; esac
+    [ -e /usr/local/sbin/ferry-guest ] && is_within "$(realpath /usr/local/sbin)" "$1"
 }
 
 mount_share() { # TAG PATH
@@ -117,13 +131,13 @@ await_keys() {
 # leave a home directory that exists already to root, and without a .profile. systemd has yet to load the guest agent's unit.
 mount_or_defer() { # TAG PATH
     path=$(resolve "$2")
-    case $path/ in
-    /root/* | /home/* | */.ssh/ | /etc/ | /etc/ssh/ | /etc/systemd/ | /etc/systemd/system/)
-        ! hides_keys "$path" || accept_copied_keys
-        printf '%s %s\n' "$1" "$path" >>$state/pending
-        ;;
-    *) mount_share "$1" "$path" ;;
-    esac
+    if hides_keys "$path"; then
+        accept_copied_keys
+    elif ! is_in_home "$path" && ! is_within /etc/ssh "$path" && ! is_within /etc/systemd/system "$path"; then
+        mount_share "$1" "$path"
+        return
+    fi
+    printf '%s %s\n' "$1" "$path" >>$state/pending
 }
 
 # The search runs in the background so that it doesn't delay the mount, which doesn't affect the search's working directory.
@@ -141,11 +155,16 @@ first_pass() { # FUNCTION
     list_shares | each_share "$1"
 }
 
+# Mounts the pending folders, or waits for the process that's already doing so. If that process is killed, this one takes over.
 second_pass() {
-    [ -e $state/pending ] && mkdir $state/second-pass 2>/dev/null || return 0
-    each_share list_new_files <$state/pending >>$state/log 2>&1
-    each_share mount_share <$state/pending
-    rm $state/pending
+    [ -e $state/pending ] || return 0
+    {
+        flock 9
+        [ -e $state/pending ] || return 0
+        each_share list_new_files <$state/pending >>$state/log 2>&1
+        each_share mount_share <$state/pending
+        rm $state/pending
+    } 9<$state
 }
 
 mount_shares() {

@@ -1,6 +1,5 @@
 #include "programs/ferry/options/set_options.h"
 
-#include <fnmatch.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -473,23 +472,6 @@ void set_options_note_nics(const struct set_options *o, const struct machine_con
                         "set up the new NIC in the guest\n");
 }
 
-// Whether a folder at this mount point would hide a user's authorized_keys. This matches
-// hides_keys() in programs/ferry-guest/mount_shares.sh.
-static bool set_options_hides_keys(const char *mount)
-{
-    return strcmp(mount, "/root") == 0 || strcmp(mount, "/home") == 0 ||
-           fnmatch("/home/*", mount, FNM_PATHNAME) == 0 || fnmatch("*/.ssh", mount, 0) == 0;
-}
-
-static void set_options_suggest_fstab(const struct share_config *share)
-{
-    fprintf(stderr, "note: to mount it automatically, add this to the guest's /etc/fstab: %s ",
-            share->tag);
-    for (const char *c = share->mount; *c; c++)
-        fprintf(stderr, *c == ' ' || *c == '\\' ? "\\%03o" : "%c", *c);
-    fputs(" virtiofs nofail 0 0\n", stderr);
-}
-
 void set_options_warn_of_shares(const struct machine_config *before,
                                 const struct machine_config *config)
 {
@@ -507,8 +489,9 @@ void set_options_warn_of_shares(const struct machine_config *before,
         if (config->guest_program)
             fprintf(stderr, "note: to mount it, run `ferry wait --ready %s` after each boot\n",
                     config->name);
-        if (!set_options_hides_keys(share->mount))
-            set_options_suggest_fstab(share);
+        else
+            fprintf(stderr, "note: mount the virtiofs tag %s in the guest after each boot\n",
+                    share->tag);
     }
 }
 

@@ -65,6 +65,14 @@ require "and boots a second time" ferry start cached
 check "it still has its own login key" has_new_key cached
 ferry rm -f web cached >/dev/null 2>&1
 
+mkdir -p elsewhere/.ssh && : >elsewhere/.ssh/authorized_keys && chown -R "$(stat -c %u:%g "$DEBIAN_TREE")" elsewhere
+printf '#cloud-config\nusers: [{name: anna, homedir: /srv/people/anna}]\n' >moved-home
+require "a folder covers a home directory outside /home" ferry run $debian_image --name moved -d --user anna --user-data moved-home \
+    --share elsewhere:/srv/people/anna
+check "cloud-init hasn't added keys on the host" test ! -s elsewhere/.ssh/authorized_keys
+says "the login works" 0 "*anna" ferry ssh moved id -un
+ferry rm -f moved >/dev/null 2>&1
+
 require "a machine has a command" ferry run $debian_image --name job -d sh -c 'cat /srv/name; sleep 1000'
 # Imitate BusyBox, whose realpath treats -m as a missing file.
 printf '#!/bin/sh\nfor path; do :; done\n/usr/bin/realpath "$path" && [ $# = 1 ]\n' |
@@ -107,6 +115,10 @@ ferry exec slow sed -i 2d /usr/local/sbin/mount
 mkdir gate/new
 says "a later attempt mounts what it can" 1 "warning: *mounted now*/usr/src/gate/new*" ferry wait --ready slow
 says "so the folders are there" 0 "inner?lock" ferry exec slow cat /usr/src/gate/new/name /srv/broken/name
+# This imitates a crash while the pending folders are being mounted.
+ferry exec slow sh -c 'mount() { kill -KILL $$; exit; }; . /usr/local/sbin/ferry-shares.sh; echo share0 /root/src >$state/pending
+    second_pass' >/dev/null 2>&1
+says "wait --ready finishes the job after a crash" 1 "*/usr/local: *" ferry wait --ready --timeout 1m slow
 # These two commands wait in the background until the agent gives up on the mounts.
 ferry exec slow touch /run/ferry-shares/pending
 { ferry cp inner/name slow:/root/src/copy; echo status $?; } >late-copy 2>&1 &
@@ -117,10 +129,9 @@ late_command=$!
 if [ -n "$old" ]; then
     require "the previous release creates a machine" "$old/ferry" run $debian_image --name old -d --share lock:/srv/first
     ferry kill old >/dev/null
-    says "adding a folder to it prints a warning" 0 "*warning: *ferry wait --ready old*/srv/new?040one virtiofs nofail 0 0" \
+    says "adding a folder to it prints a warning" 0 "*warning: */srv/new one at boot*ferry wait --ready old*" \
         ferry set old --share "inner:/srv/new one"
     says "but replacing a folder doesn't" 0 "old: * shared: effective at the next start" ferry set old --share lock:/srv/first,ro
-    says "and fstab isn't suggested for keys" 0 "*after each boot" ferry set old --share inner:/home/anna/.ssh
     require "it starts" ferry start old
     require "and becomes ready" ferry wait --ready old
     says "with both folders" 0 "lock?inner" ferry exec old cat /srv/first/name "/srv/new one/name"
