@@ -12,7 +12,7 @@ reported=/var/lib/cloud/instance/ferry-errors-reported
 # or because 0.4.0 created the machine.
 mount_if_missing() { # TAG PATH
     mkdir -p $state
-    earlier=$(sed -n "s/ (the directory is read-only .*//; s/^$1 //p" $state/failed)
+    earlier=$(sed -n "s/^$1 //p" $state/failed)
     sed -i "/^$1 /d" $state/failed
     ! is_mounted "$1" "$2" || return 0
     mount_share "$1" "$2"
@@ -32,11 +32,12 @@ print_hidden_files() {
     [ -s $state/hidden ] || return 0
     sort -u $state/hidden | head -n 5 | sed 's/.*/warning: a shared folder hides &, which the guest wrote before mounting the folder/'
     ! grep -qFf $state/hidden /var/lib/cloud/instance/cloud-config.txt ||
-        echo "note: with 'defer: true', write_files writes to the shared folder instead, replacing any file of that name on the host"
+        echo "note: to write the file to the shared folder, add 'defer: true' to its write_files entry. This overwrites any copy on the host"
 }
 
 check_mounts() {
-    second_pass
+    second_pass # in case ferry-identity.service is disabled or an earlier pass was killed
+    [ ! -d $state ] || flock $state true # the search for hidden files inherits the lock
     [ ! -e /var/lib/cloud/instance ] || list_shares | each_share mount_if_missing
     print_hidden_files
     ! print_failed_mounts || exit $NOT_MOUNTED

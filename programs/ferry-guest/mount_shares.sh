@@ -21,20 +21,34 @@ each_share() { # FUNCTION <LIST
 }
 
 is_within() { # PATH DIRECTORY
-    case $1/ in "${2%/}"/*) true ;; *) false ;; esac
+    case $1/ in "${2%/}/"*) true ;; *) false ;; esac
 }
 
-# Prints the home directories of root, the regular users and the accounts in the user data. Any directory in /home can become one,
-# so the output also has the one that's relevant to the path.
+# BusyBox doesn't know -m, and may print the path even though it fails.
+resolve() { # PATH
+    resolved=$(realpath -m "$1" 2>/dev/null) || resolved=$1
+    printf '%s\n' "$resolved"
+}
+
+# Prints the home directories of root, the regular users and the accounts in the user data. An account may not exist yet, so if the
+# path is in /home/NAME, that directory counts too. /home is a symbolic link in some distributions.
 list_homes() { # PATH
-    awk -F : '($3 == 0 || ($3 >= 1000 && $3 < 60000)) && $6 != "/" { print $6 }' /etc/passwd
-    sed -n 's|^[ -]*homedir: /\(.\)|/\1|p' /var/lib/cloud/instance/cloud-config.txt 2>/dev/null
-    printf '%s\n' "$1/any" | grep -o '^/home/[^/]*'
+    base=$(resolve /home)
+    {
+        echo /root
+        awk -F : '$3 >= 1000 && $3 < 60000 { print $6 }' /etc/passwd
+        sed -n 's/^[ -]*homedir: //p' /var/lib/cloud/instance/cloud-config.txt 2>/dev/null
+        name=${1#"$base"}/any name=${name#/}
+        ! is_within "$1" "$base" || printf '%s\n' "$base/${name%%/*}"
+    } | sed -n "s|^/home/|$base/|; /^\/./p"
 }
 
 is_in_home() { # PATH
-    for home in $(list_homes "$1"); do is_within "$1" "$home" && return; done
-    return 1
+    list_homes "$1" | while IFS= read -r home; do ! is_within "$1" "$home" || echo yes; done | grep -q yes
+}
+
+contains_home() { # PATH
+    list_homes "$1" | while IFS= read -r home; do ! is_within "$home" "$1" || echo yes; done | grep -q yes
 }
 
 # New directories below a home directory belong to its owner.
@@ -57,12 +71,15 @@ record_failure() { # TAG PATH REASON
     logger -p user.err -t ferry "cannot mount the shared folder at $2: $3" 2>/dev/null || :
 }
 
+make_read_only() { # PATH
+    [ -d "$1" ] && { [ ! -w "$1" ] || { mount -o rbind "$1" "$1" && mount -o remount,bind,ro "$1"; }; }
+}
+
 # /etc/fstab may have mounted the folder already. If it can't be mounted, the mount point becomes read-only, so that programs get
 # an error instead of writing to the guest's disk.
 mount_or_block() { # TAG PATH
     error=$({ make_mount_point "$2" && mount -t virtiofs "$1" "$2"; } 2>&1) || is_mounted "$1" "$2" || {
-        [ -d "$2" ] && [ -w "$2" ] && mount -o rbind "$2" "$2" && mount -o remount,bind,ro "$2"
-        effect=$([ ! -d "$2" ] || [ -w "$2" ] || echo " (the directory is read-only until the folder is mounted)")
+        effect=$(! make_read_only "$2" || echo " (the mount point was made read-only)")
         record_failure "$1" "$2" "$(printf %s "$error" | head -n 1)$effect"
     }
 }
@@ -70,8 +87,7 @@ mount_or_block() { # TAG PATH
 # ---- folders that hide the keys for logins ----
 
 hides_keys() { # PATH
-    for home in $(list_homes "$1"); do is_within "$home" "$1" && return; done
-    [ "${1##*/}" = .ssh ]
+    [ "${1##*/}" = .ssh ] || contains_home "$1"
 }
 
 # This must happen before the SSH server starts.
@@ -83,20 +99,15 @@ accept_copied_keys() {
 # If an outer folder is mounted already, the keys there are the host's, and the guest's have been copied.
 copy_keys_below() { # PATH
     install -d -m 755 $state/keys
-    while IFS=: read -r user _ _ _ _ home _; do
+    base=$(resolve /home)
+    sed "s|:/home/|:$base/|" /etc/passwd | while IFS=: read -r user _ _ _ _ home _; do
         keys=$home/.ssh/authorized_keys
         [ ! -e "$state/keys/$user" ] || continue
         ! is_within "$keys" "$1" || [ ! -f "$keys" ] || cp -aL "$keys" "$state/keys/$user"
-    done </etc/passwd
+    done
 }
 
 # ---- one folder ----
-
-# BusyBox doesn't know -m, and may print the path even though it fails.
-resolve() { # PATH
-    resolved=$(realpath -m "$1" 2>/dev/null) || resolved=$1
-    printf '%s\n' "$resolved"
-}
 
 hides_agent() { # PATH
     [ -e /usr/local/sbin/ferry-guest ] && is_within "$(realpath /usr/local/sbin)" "$1"
@@ -140,10 +151,11 @@ mount_or_defer() { # TAG PATH
     printf '%s %s\n' "$1" "$path" >>$state/pending
 }
 
-# The search runs in the background so that it doesn't delay the mount, which doesn't affect the search's working directory.
+# The search runs in the background so that it doesn't delay the mount. It starts inside the directory, so it still sees the guest's
+# files after the folder is mounted over them. Files that useradd copied from /etc/skel aren't worth a warning.
 list_new_files() ( # TAG PATH
-    cd "$2" 2>/dev/null || exit 0
-    find . -xdev -type f -newer $state/started ! -name authorized_keys 2>/dev/null | while IFS= read -r file; do
+    ! is_mounted "$1" "$2" && cd "$2" 2>/dev/null || exit 0
+    timeout 5 find . -xdev -type f -newer $state/started ! -name authorized_keys 2>/dev/null | while IFS= read -r file; do
         cmp -s "$file" "/etc/skel/${file##*/}" || printf '%s\n' "$2${file#.}"
     done | head -n 5 >>$state/hidden &
 )

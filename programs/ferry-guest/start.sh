@@ -80,6 +80,7 @@ start() { # LOGIN_USER
     elif [ -d /run/systemd/system ]; then
         install_unit "$1"
         install_fallback_units "$1"
+        # With manual_cache_clean, cloud-init ignores a copy's seed, so ferry-identity.service installs the keys later.
         if [ -e /run/ferry-seed-applied ]; then mount_shares; else mount_before_identity; fi
         systemctl start --no-block --job-mode=ignore-dependencies ferry-guest.service
     else

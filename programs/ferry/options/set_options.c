@@ -490,8 +490,10 @@ void set_options_warn_of_shares(const struct machine_config *before,
             fprintf(stderr, "note: to mount it, run `ferry wait --ready %s` after each boot\n",
                     config->name);
         else
-            fprintf(stderr, "note: mount the virtiofs tag %s in the guest after each boot\n",
-                    share->tag);
+            fprintf(
+                stderr,
+                "note: to mount it, run `mount -t virtiofs %s DIR` in the guest after each boot\n",
+                share->tag);
     }
 }
 
