@@ -12,6 +12,7 @@
 #include "devices/block/block_create.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/managed_disks.h"
+#include "host/disks/storage_marker.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/scene.h"
 #include "vmm/disks/variables_owner.h"
@@ -407,6 +408,26 @@ START_TEST(nothing_is_written_to_an_unrecognized_pool)
     change(job, "{'storage': [{'number': 0, 'directory': '~/pool', 'marker': 'm'}]}");
     ck_assert_int_eq(run_worker(begin_update, FIRST_EPOCH), ESTALE);
     ck_assert(!scene_has(DIRECTORY) && !scene_has(FIRST));
+}
+END_TEST
+
+// The pool is unmounted between two updates, or between a commit and its replay.
+START_TEST(a_pool_that_disappears_keeps_its_replica)
+{
+    struct storage_marker marker;
+    make_replica();
+    auto_close int pool = open("pool", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    ck_assert_int_eq(storage_marker_create(pool), 0);
+    close(storage_marker_open(pool, O_RDONLY, &marker));
+    json_object_set_new(job, "storage",
+                        json_pack("[{s:i, s:s, s:s}]", "number", 0, "directory", scene_path("pool"),
+                                  "marker", marker.id));
+    ck_assert_int_eq(_i ? commit_update() : apply_update(), 0);
+    ck_assert(rename("pool", "unmounted") == 0 && mkdir("pool", 0700) == 0);
+    ck_assert_int_eq(_i ? replica_files_apply(&replica, &err) : begin(), -ESTALE);
+    ck_assert_int_eq(rename("unmounted", "pool"), 0); // fails unless the mount point is empty
+    ck_assert_int_eq(replica_files_apply(&replica, &err), 0);
+    ck_assert(scene_has(STATE) && scene_reads(SECOND, "new!"));
 }
 END_TEST
 
@@ -823,6 +844,7 @@ int main(void)
     tcase_add_test(tests, a_stale_state_is_durably_deleted_before_an_update);
     tcase_add_test(tests, a_dropped_log_is_durably_emptied);
     tcase_add_test(tests, nothing_is_written_to_an_unrecognized_pool);
+    tcase_add_loop_test(tests, a_pool_that_disappears_keeps_its_replica, 0, 2);
     tcase_add_loop_test(tests, an_update_must_cover_exactly_the_jobs_disks, 0,
                         COUNT(invalid_requests));
     tcase_add_loop_test(tests, a_frame_must_be_within_a_file_of_the_update, 0,

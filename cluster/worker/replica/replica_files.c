@@ -258,12 +258,22 @@ static void replica_files_end_update(struct replica_files *replica)
     replica->log_length = replica->log_checksum = 0;
 }
 
+// The images are opened by their paths, which lead to an empty mount point once a pool is gone.
+static int replica_files_check_pools(const struct replica_files *replica, struct error *err)
+{
+    return pool_check_mounted(json_field_text(replica->job, "directory"), err)
+               ?: storage_markers_check(&replica->config, json_object_get(replica->job, "storage"),
+                                        err);
+}
+
 int replica_files_apply(struct replica_files *replica, struct error *err)
 {
     json_auto_t *state = NULL, *before = json_incref(replica->state);
     const json_t *image;
     size_t i;
     replica_files_end_update(replica);
+    if (replica_files_check_pools(replica, err))
+        return -err->code;
     if (lseek(replica->log, 0, SEEK_END) == 0)
         return 0;
     auto_free uint8_t *buffer = malloc(REPLICA_HEADER_SIZE + REPLICA_PAYLOAD_LIMIT);
@@ -312,8 +322,7 @@ int replica_files_open(struct replica_files *replica, const json_t *job, struct 
         replica->files[i].fd = -1;
     if (machine_config_read(&replica->config, json_object_get(job, "description"), ORIGIN_HOST,
                             err) ||
-        pool_check_mounted(path, err) ||
-        storage_markers_check(&replica->config, json_object_get(job, "storage"), err))
+        replica_files_check_pools(replica, err))
         return -err->code;
     const int r = replica_files_make_directory(path);
     replica->directory = r ?: path_open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);

@@ -48,7 +48,8 @@ int replica_files_write(struct replica_files *replica, const struct replica_fram
 // returns {state}.
 int replica_files_commit(struct replica_files *replica, const json_t *request, json_t **reply,
                          struct error *err);
-// Writes a committed update to the images, and empties the log.
+// Writes a committed update to the images, and empties the log. If a pool is no longer mounted,
+// this fails and keeps the log.
 int replica_files_apply(struct replica_files *replica, struct error *err);
 
 // Returns the CRC-32C of the first `length` bytes of a file, or of as many as can be read.
