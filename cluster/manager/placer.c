@@ -313,7 +313,7 @@ static void placer_add_replica(struct placement_machine *machine, const struct r
     machine->storage.tie = replica_find_obstacle(view, &entry->owner);
     if (!machine->storage.tie && replica->state == REPLICA_BEHIND)
         machine->storage.tie = "its replica isn't up to date yet";
-    if (!machine->storage.tie)
+    if (replica->host[0])
         machine->storage.replica_on = replica->host;
     if (machine->copy_count && replica->host[0]) {
         *near = replica->host;

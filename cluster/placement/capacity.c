@@ -164,7 +164,8 @@ static void capacity_stop_machine(struct placement *p, struct known_machine *m)
     m->memory = m->traits.restart_memory;
     m->processor = m->traits.restart_processor;
     m->cpu_id = 0;
-    m->disks_on = m->replica_on ?: m->disks_on;
+    if (m->replica_on && !m->tie)
+        m->disks_on = m->replica_on;
     m->copies.count = m->avoided.count = 0;
 }
 

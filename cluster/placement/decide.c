@@ -41,6 +41,19 @@ static const struct placement_claim *decide_find_overlap(const struct known_mach
     return NULL;
 }
 
+static bool decide_keeps_away(const struct known_machine *m, const struct known_machine *other)
+{
+    for (unsigned i = 0; i < m->rule_count; i++)
+        if (m->rules[i].strict && m->rules[i].away && rule_names_machine(&m->rules[i], other))
+            return true;
+    return false;
+}
+
+static bool decide_exclude_each_other(const struct known_machine *a, const struct known_machine *b)
+{
+    return decide_keeps_away(a, b) || decide_keeps_away(b, a) || decide_find_overlap(a, b);
+}
+
 // Applies the rules and claims between `m` and `other` to the host of `other`.
 static void decide_apply_machine(const struct known_machine *m, const struct known_machine *other,
                                  struct known_host *h)
@@ -82,7 +95,8 @@ static void promise_space(const struct known_machine *m)
     }
 }
 
-static void decide_consider(const struct known_machine *m, const struct known_machine *other)
+static void decide_consider(const struct placement *p, const struct known_machine *m,
+                            const struct known_machine *other)
 {
     if (other == m)
         return;
@@ -91,6 +105,12 @@ static void decide_consider(const struct known_machine *m, const struct known_ma
         decide_apply_machine(m, other, other->at);
     if (other->to)
         decide_apply_machine(m, other, other->to);
+    // On the host of the other machine's replica, `m` would block that machine's failover.
+    if (other->replica_on && decide_exclude_each_other(m, other)) {
+        struct known_host *h = placement_find_host(p, other->replica_on);
+        if (h)
+            h->rule_score--;
+    }
 }
 
 // Visits the other machines that matter once, and stores the effect of the rules in each host.
@@ -110,11 +130,11 @@ static struct question decide_apply_rules(struct placement *p, const struct know
     }
     if (m->rule_count || m->claim_count) {
         for (unsigned i = 0; i < p->machine_count; i++)
-            decide_consider(m, p->machines[i]);
+            decide_consider(p, m, p->machines[i]);
     } else {
         for (const struct known_machine *other = placement_influential(p); other;
              other = other->next_influential)
-            decide_consider(m, other);
+            decide_consider(p, m, other);
     }
     return q;
 }
@@ -255,20 +275,11 @@ static enum placement_reason filter(const struct known_host *h, const struct que
 
 // ---- groups ----
 
-static bool decide_keeps_away(const struct known_machine *m, const struct known_machine *other)
-{
-    for (unsigned i = 0; i < m->rule_count; i++)
-        if (m->rules[i].strict && m->rules[i].away && rule_names_machine(&m->rules[i], other))
-            return true;
-    return false;
-}
-
 // Whether a companion can't share any host with an earlier member of its group.
 static bool decide_has_conflict(const struct known_machine *first, const struct known_machine *m)
 {
     for (const struct known_machine *other = first; other != m; other = other->next_in_group)
-        if (decide_keeps_away(m, other) || decide_keeps_away(other, m) ||
-            decide_find_overlap(m, other))
+        if (decide_exclude_each_other(m, other))
             return true;
     return false;
 }

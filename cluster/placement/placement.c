@@ -180,7 +180,7 @@ struct known_host *placement_find_host_named(const struct placement *p, const ch
     return found ? p->hosts[at] : NULL;
 }
 
-static struct known_host *placement_find_host(const struct placement *p, word name)
+struct known_host *placement_find_host(const struct placement *p, word name)
 {
     return name ? placement_find_host_named(p, p->texts[name]) : NULL;
 }

@@ -119,6 +119,7 @@ const char *placement_word_text(const struct placement *p, word w);
 bool words_have(const struct words *words, word w);
 bool words_have_all(const struct words *wanted, const struct words *there, word *lacking);
 struct known_space *spaces_find(const struct spaces *spaces, word pool); // NULL: none
+struct known_host *placement_find_host(const struct placement *p, word name);
 struct known_host *placement_find_host_named(const struct placement *p, const char *name);
 unsigned placement_host_index(const struct placement *p, const struct known_host *h);
 unsigned placement_machine_index(const struct placement *p, const struct known_machine *m);

@@ -632,6 +632,32 @@ START_TEST(test_explanations_of_capacity)
 }
 END_TEST
 
+// Either machine may have the rule, or both may publish the same port.
+START_TEST(test_a_replica_keeps_its_host_available)
+{
+    const struct placement_rule rules[] = {{PLACEMENT_MACHINE, "second", true, true, 0},
+                                           {PLACEMENT_MACHINE, "first", true, true, 0}};
+    const struct placement_claim port = {CLAIM_TCP, {.first = 80, .last = 80}};
+    struct placement_machine pair[] = {machine("first"), machine("second")};
+    for (int i = 0; i < 2; i++) {
+        pair[i].rules = &rules[i];
+        pair[i].rule_count = _i == i;
+        pair[i].claims = &port;
+        pair[i].claim_count = _i == 2;
+    }
+    pair[0].host = "a";
+    pair[0].storage.replica_on = "b";
+    add_host("a");
+    add_host("b");
+    ck_assert(!placement_set_machine(p, &pair[0]) && !placement_set_machine(p, &pair[1]));
+    ck_assert_str_eq(decide("second"), "b");
+    add_host("c");
+    ck_assert_str_eq(decide("second"), "c");
+    add_machine("unrelated", NULL);
+    ck_assert_str_eq(decide("unrelated"), "b");
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("placement");
@@ -655,6 +681,7 @@ int main(void)
     tcase_add_test(tc, test_several_strict_rules);
     tcase_add_test(tc, test_several_strict_rules_about_hosts);
     tcase_add_test(tc, test_explanations_of_capacity);
+    tcase_add_loop_test(tc, test_a_replica_keeps_its_host_available, 0, 3);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }
