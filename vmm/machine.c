@@ -595,7 +595,19 @@ int machine_freeze(struct machine *m, bool *was_running, struct error *err)
     m->state = MACHINE_PAUSED;
     m->frozen = true;
     m->frozen_running = *was_running;
+    m->brief_until_ns = 0;
     return 0;
+}
+
+void machine_expect_brief_freeze(struct machine *m)
+{
+    m->brief_until_ns = clock_monotonic_ns() + NSEC_PER_SEC;
+}
+
+bool machine_is_frozen_briefly(const struct machine *m)
+{
+    return m->state == MACHINE_PAUSED && m->frozen && m->frozen_running &&
+           clock_monotonic_ns() < m->brief_until_ns;
 }
 
 void machine_unfreeze(struct machine *m, bool resume)

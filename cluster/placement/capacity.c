@@ -49,6 +49,23 @@ static bool capacity_place(struct placement *p, struct known_machine *m,
     return true;
 }
 
+// Returns why the machine can't leave the host, however much capacity there is; or NULL.
+static const char *capacity_find_bond(const struct placement *p, const struct known_machine *m,
+                                      const struct known_host *host)
+{
+    if (p->host_count == 1)
+        return "the cluster has no other hosts";
+    if (m->only_on == host->word)
+        return "it can only run on this host";
+    if (m->tie)
+        return placement_word_text(p, m->tie);
+    if ((m->replica_on ?: m->disks_on) == host->word)
+        return "its disks are only on this host";
+    if (m->traits.no_ha)
+        return "it uses --no-ha";
+    return m->traits.is_unbounded ? "its host hasn't yet confirmed that it can fail over" : NULL;
+}
+
 int capacity_anticipate(struct placement *p)
 {
     struct placement_decision decision;
@@ -59,6 +76,9 @@ int capacity_anticipate(struct placement *p)
         if (!target)
             continue;
         m->left = m->at;
+        m->source_bond = m->at ? capacity_find_bond(p, m, m->at) : NULL;
+        if (m->source_bond)
+            m->at->bound_migrations++;
         m->requested_to = 0;
         placement_migrate(p, m, target);
     }
@@ -139,23 +159,6 @@ static bool capacity_is_lacking(const struct placement_decision *decision)
            decision->rejected[PLACEMENT_COMPANIONS];
 }
 
-// Returns why the machine can't leave the host, however much capacity there is; or NULL.
-static const char *capacity_find_bond(const struct placement *p, const struct known_machine *m,
-                                      const struct known_host *host)
-{
-    if (p->host_count == 1)
-        return "the cluster has no other hosts";
-    if (m->only_on == host->word)
-        return "it can only run on this host";
-    if (m->tie)
-        return placement_word_text(p, m->tie);
-    if (m->disks_on == host->word)
-        return "its disks are only on this host";
-    if (m->traits.no_ha)
-        return "it uses --no-ha";
-    return m->traits.is_unbounded ? "its host hasn't yet confirmed that it can fail over" : NULL;
-}
-
 // Turns a machine that runs into one that has to boot.
 static void capacity_stop_machine(struct placement *p, struct known_machine *m)
 {
@@ -220,6 +223,23 @@ static bool capacity_restart_machine(struct placement *p, struct known_machine *
     return false;
 }
 
+// Lists the machines that depend on the host until they have migrated away. Returns their number.
+static unsigned capacity_list_bound_migrations(const struct placement *p,
+                                               const struct known_host *host,
+                                               struct capacity_stranded *list)
+{
+    unsigned count = 0;
+    for (unsigned i = 0; i < p->machine_count && count < host->bound_migrations; i++) {
+        const struct known_machine *m = p->machines[i];
+        if (m->left != host || !m->source_bond)
+            continue;
+        list[count] =
+            (struct capacity_stranded){.name = placement_word_text(p, m->name), .is_bound = true};
+        snprintf(list[count++].reason, sizeof(list->reason), "%s", m->source_bond);
+    }
+    return count;
+}
+
 static int capacity_simulate_loss(struct placement *p, const struct capacity_word *words,
                                   struct known_host *host,
                                   void (*visit)(void *opaque, const struct capacity_loss *loss),
@@ -230,7 +250,8 @@ static int capacity_simulate_loss(struct placement *p, const struct capacity_wor
     auto_free struct known_machine **machines =
         capacity_sort_machines(host->first_machine, &loss.machines);
     auto_free struct known_machine *before = malloc((loss.machines + 1) * sizeof(*before));
-    auto_free struct capacity_stranded *stranded = malloc((loss.machines + 1) * sizeof(*stranded));
+    auto_free struct capacity_stranded *stranded =
+        malloc((loss.machines + host->bound_migrations + 1) * sizeof(*stranded));
     unsigned played = 0; // the later machines are bound, or fit for certain
     if (!machines || !before || !stranded)
         return -ENOMEM;
@@ -249,6 +270,10 @@ static int capacity_simulate_loss(struct placement *p, const struct capacity_wor
     for (unsigned i = 0; i < loss.machines; i++)
         capacity_revive_machine(p, machines[i], &before[i], host);
     host->healthy = was_healthy;
+    const unsigned leaving =
+        capacity_list_bound_migrations(p, host, &stranded[loss.stranded_count]);
+    loss.machines += leaving;
+    loss.stranded_count += leaving;
     loss.stranded = stranded;
     visit(opaque, &loss);
     return 0;

@@ -117,6 +117,8 @@ static void snapshot_writer_freeze_on_main(void *opaque)
     }
     s->code = machine_freeze(s->machine, &s->layout.running, &s->err);
     s->frozen = s->code == 0;
+    if (s->frozen)
+        machine_expect_brief_freeze(s->machine);
     s->description.has_holes = atomic_load(&machine_memory(s->machine)->has_holes);
     if (s->code == 0)
         s->code = snapshot_disks_set_points(&s->disks, &s->err);

@@ -104,6 +104,17 @@ START_TEST(test_fragmented_memory_does_not_count)
 }
 END_TEST
 
+START_TEST(test_local_disks_depend_on_the_source_of_a_migration)
+{
+    struct placement_machine db = running("db", "a", 1), web = running("web", "a", 1);
+    db.migrating_to = web.migrating_to = "c";
+    db.disks_on = "a";
+    set(db);
+    set(web);
+    ck_assert_str_eq(stranded(), "a:db(bound) c:db(bound)");
+}
+END_TEST
+
 START_TEST(test_priority_then_size_decides_who_stays_down)
 {
     struct placement_machine small = running("small", "a", 10);
@@ -509,6 +520,7 @@ int main(void)
 {
     const TTest *const tests[] = {
         test_fragmented_memory_does_not_count,
+        test_local_disks_depend_on_the_source_of_a_migration,
         test_priority_then_size_decides_who_stays_down,
         test_a_loss_follows_rules_pools_and_the_next_start,
         test_machines_that_wait_count_for_admission,

@@ -122,6 +122,10 @@ int machine_exit_code(const struct machine *machine)
 {
     return 0;
 }
+bool machine_is_frozen_briefly(const struct machine *machine)
+{
+    return false;
+}
 const char *machine_state_name(enum machine_state state)
 {
     static const char *const names[] = {"created", "running", "paused", "stopped", "lease-lost"};

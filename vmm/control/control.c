@@ -157,6 +157,8 @@ static json_t *machine_summary(const struct control *control)
         json_object_set_new(summary, "guest_panicked", json_true());
     if (summary && machine_guest_has_stopped(control->machine))
         json_object_set_new(summary, "guest_has_ended", json_true());
+    if (summary && machine_is_frozen_briefly(control->machine))
+        json_object_set_new(summary, "brief_pause", json_true());
     if (summary && machine_is_in_doubt(control->machine))
         json_object_set_new(summary, "in_doubt", json_true());
     if (summary && guest_hub_has_owner(machine_guest_hub(control->machine)))
