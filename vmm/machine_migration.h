@@ -26,8 +26,8 @@ bool machine_is_held(const struct machine *machine);
 // are served first, so this may reset the machine, or stop it and return -EBUSY.
 int machine_freeze(struct machine *machine, bool *was_running, struct error *err);
 void machine_unfreeze(struct machine *machine, bool resume);
-// Declares that the current freeze is about to end. For the next second, or until it does end,
-// machine_is_frozen_briefly() then returns true if the machine was running.
+// Marks the current freeze as brief. If the machine was running, machine_is_frozen_briefly()
+// returns true until the freeze ends, for at most one second.
 void machine_expect_brief_freeze(struct machine *machine);
 bool machine_is_frozen_briefly(const struct machine *machine);
 // Keeps the vCPUs parked until machine_unfreeze_vcpus(), without changing the machine's state or

@@ -76,7 +76,7 @@ int capacity_anticipate(struct placement *p)
         if (!target)
             continue;
         m->left = m->at;
-        m->source_bond = m->at ? capacity_find_bond(p, m, m->at) : NULL;
+        m->source_bond = m->at && m->traits.should_run ? capacity_find_bond(p, m, m->at) : NULL;
         if (m->source_bond)
             m->at->bound_migrations++;
         m->requested_to = 0;
@@ -288,7 +288,7 @@ int capacity_simulate_losses_of(struct placement *p, struct known_host *const *h
     int r = words ? 0 : -ENOMEM;
     placement_link_machines(p);
     for (unsigned i = 0; i < count && !r; i++)
-        if (hosts[i]->healthy || hosts[i]->first_machine)
+        if (hosts[i]->healthy || hosts[i]->first_machine || hosts[i]->bound_migrations)
             r = capacity_simulate_loss(p, words, hosts[i], visit, opaque);
     return r;
 }

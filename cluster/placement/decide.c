@@ -105,7 +105,7 @@ static void decide_consider(const struct placement *p, const struct known_machin
         decide_apply_machine(m, other, other->at);
     if (other->to)
         decide_apply_machine(m, other, other->to);
-    // On the host of the other machine's replica, `m` would block that machine's failover.
+    // If `m` ran on the host of the other machine's replica, it would block that failover.
     if (other->replica_on && decide_exclude_each_other(m, other)) {
         struct known_host *h = placement_find_host(p, other->replica_on);
         if (h)

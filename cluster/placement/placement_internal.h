@@ -50,7 +50,7 @@ struct known_host {
     struct words labels, pools, failed_pools, nets, proofs;
     struct spaces space;
     struct known_machine *first_machine; // see placement_link_machines()
-    unsigned bound_migrations;           // the machines that have left it and have a `source_bond`
+    unsigned bound_migrations;           // machines migrating away that have a `source_bond`
     // For the current decision.
     uint32_t with_rules; // bits of the machine's strict rules that this host meets
     word away;           // the machine or host that excludes this host through a strict rule
@@ -86,7 +86,7 @@ struct known_machine {
     word name, requested_to;
     struct placement_traits traits;
     struct known_host *left; // the source of a migration that capacity_anticipate() has completed
-    const char *source_bond; // why losing `left` before then would strand the machine, or NULL
+    const char *source_bond; // why losing `left` during the migration would strand it, or NULL
     struct known_machine *next_influential, *next_on_host;
     // See group_collect().
     struct known_machine *next_in_group;

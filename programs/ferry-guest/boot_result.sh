@@ -18,7 +18,7 @@ mount_if_missing() { # TAG PATH
     mount_share "$1" "$2"
     [ -z "$earlier" ] || grep -q "^$1 " $state/failed ||
         echo "warning: a shared folder is mounted now, but wasn't earlier in this boot: $earlier"
-    ! hides_keys "$2" || systemctl try-reload-or-restart sshd
+    ! hides_keys "$(resolve "$2")" || systemctl try-reload-or-restart sshd
 }
 
 # A seed from 0.4.0 may also name folders that the machine no longer has.
@@ -32,7 +32,7 @@ print_hidden_files() {
     [ -s $state/hidden ] || return 0
     sort -u $state/hidden | head -n 5 | sed 's/.*/warning: a shared folder hides &, which the guest wrote before mounting the folder/'
     ! grep -qFf $state/hidden /var/lib/cloud/instance/cloud-config.txt ||
-        echo "note: to write the file to the shared folder, add 'defer: true' to its write_files entry. This overwrites any copy on the host"
+        echo "note: to write the file to the shared folder, add 'defer: true' to its write_files entry. This overwrites the host's file"
 }
 
 check_mounts() {

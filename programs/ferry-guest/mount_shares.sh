@@ -24,14 +24,14 @@ is_within() { # PATH DIRECTORY
     case $1/ in "${2%/}/"*) true ;; *) false ;; esac
 }
 
-# BusyBox doesn't know -m, and may print the path even though it fails.
+# BusyBox doesn't support -m, and may print the path even though it fails.
 resolve() { # PATH
     resolved=$(realpath -m "$1" 2>/dev/null) || resolved=$1
     printf '%s\n' "$resolved"
 }
 
 # Prints the home directories of root, the regular users and the accounts in the user data. An account may not exist yet, so if the
-# path is in /home/NAME, that directory counts too. /home is a symbolic link in some distributions.
+# path is in /home/NAME, that directory counts too. In some distributions, /home and /root are symbolic links.
 list_homes() { # PATH
     base=$(resolve /home)
     {
@@ -40,7 +40,7 @@ list_homes() { # PATH
         sed -n 's/^[ -]*homedir: //p' /var/lib/cloud/instance/cloud-config.txt 2>/dev/null
         name=${1#"$base"}/any name=${name#/}
         ! is_within "$1" "$base" || printf '%s\n' "$base/${name%%/*}"
-    } | sed -n "s|^/home/|$base/|; /^\/./p"
+    } | grep '^/.' | while IFS= read -r home; do resolve "$home"; done
 }
 
 is_in_home() { # PATH
@@ -79,7 +79,7 @@ make_read_only() { # PATH
 # an error instead of writing to the guest's disk.
 mount_or_block() { # TAG PATH
     error=$({ make_mount_point "$2" && mount -t virtiofs "$1" "$2"; } 2>&1) || is_mounted "$1" "$2" || {
-        effect=$(! make_read_only "$2" || echo " (the mount point was made read-only)")
+        effect=$(! make_read_only "$2" || echo " (writes to the mount point were blocked)")
         record_failure "$1" "$2" "$(printf %s "$error" | head -n 1)$effect"
     }
 }
@@ -99,12 +99,11 @@ accept_copied_keys() {
 # If an outer folder is mounted already, the keys there are the host's, and the guest's have been copied.
 copy_keys_below() { # PATH
     install -d -m 755 $state/keys
-    base=$(resolve /home)
-    sed "s|:/home/|:$base/|" /etc/passwd | while IFS=: read -r user _ _ _ _ home _; do
-        keys=$home/.ssh/authorized_keys
+    while IFS=: read -r user _ _ _ _ home _; do
+        keys=$(resolve "$home")/.ssh/authorized_keys
         [ ! -e "$state/keys/$user" ] || continue
         ! is_within "$keys" "$1" || [ ! -f "$keys" ] || cp -aL "$keys" "$state/keys/$user"
-    done
+    done </etc/passwd
 }
 
 # ---- one folder ----

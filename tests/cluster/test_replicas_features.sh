@@ -41,7 +41,7 @@ reports_brief_pause() {
     yes '{"id": 1, "method": "query"}' | timeout 30 socat - "UNIX-CONNECT:$work/run1/$(machine_field db uuid 3)/control.sock" 2>/dev/null |
         grep -q brief_pause
 }
-check "the pause for an update is marked, so that the cluster doesn't show it" await reports_brief_pause
+check "a query marks the pause for an update as brief" await reports_brief_pause
 snapshots() { for n in 1 2 3 4 5 6 7 8; do quiet on 3 snapshot db "s$n" && quiet on 3 set db --cpu-weight "10$n" || return; done; }
 check "snapshots and settings wait for updates" snapshots
 check "a restore is replicated" eval 'quiet on 3 restore db s1 --yes && await replica_is db current h2 && is_exact db h2'

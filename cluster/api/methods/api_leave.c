@@ -47,8 +47,8 @@ int api_leave_check(struct api_call *call, struct change *change)
         if (entry->machine.replica[0] && strcmp(entry->owner.replica.host, name) == 0)
             return error_set(&call->err, EBUSY,
                              "host '%s' still has the replica of '%s'. Move it with `ferry set %s "
-                             "--replica HOST`, or delete it with `--replica off`",
-                             name, entry->machine.name, entry->machine.name);
+                             "--replica HOST`, or delete it with `ferry set %s --replica off`",
+                             name, entry->machine.name, entry->machine.name, entry->machine.name);
     return host ? api_check_disks(call, host) : 0;
 }
 

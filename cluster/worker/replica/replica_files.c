@@ -258,7 +258,7 @@ static void replica_files_end_update(struct replica_files *replica)
     replica->log_length = replica->log_checksum = 0;
 }
 
-// The images are opened by their paths, which lead to an empty mount point once a pool is gone.
+// Images are opened by path, so after an unmount they would be written to the empty mount point.
 static int replica_files_check_pools(const struct replica_files *replica, struct error *err)
 {
     return pool_check_mounted(json_field_text(replica->job, "directory"), err)

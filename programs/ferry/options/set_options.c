@@ -492,8 +492,8 @@ void set_options_warn_of_shares(const struct machine_config *before,
         else
             fprintf(
                 stderr,
-                "note: to mount it, run `mount -t virtiofs %s DIR` in the guest after each boot\n",
-                share->tag);
+                "note: to mount it, run `mount -t virtiofs %s '%s'` in the guest after each boot\n",
+                share->tag, share->mount);
     }
 }
 
