@@ -121,22 +121,22 @@ from_image web >/dev/null
 says "and no disk moves beside it" 1 "*isn't mounted*" ferry disk move web/disk0 "$work/ssd"
 
 export FERRY_DATA_DIR="$work/small/data"
-mkdir "$work/small" && mount -t tmpfs -o size=2M none "$work/small" && at_exit "umount --lazy $work/small"
+mkdir "$work/small" && mount -t tmpfs -o size=8M none "$work/small" && at_exit "umount --lazy $work/small"
 random full
 require "a machine with a small data directory" stopped full idle --disk "$work/full"
-head -c 3M /dev/zero >"$work/small/filler" 2>/dev/null
+head -c 9M /dev/zero >"$work/small/filler" 2>/dev/null
 says "a move that can't be recorded fails" 1 "*cannot move the disk*No space*" ferry disk move full/disk0 "$work/moved"
 says "also to another file system" 1 "*cannot move the disk*" ferry disk move full/disk0 "$other"
 check "and leaves the disk in its place" test -e "$work/full" -a ! -e "$work/moved" -a ! -e "$other/full"
 rm "$work/small/filler"
 require "an image-based machine has its disk there" from_image inside
-head -c 3M /dev/zero >"$work/small/filler" 2>/dev/null
+head -c 9M /dev/zero >"$work/small/filler" 2>/dev/null
 says "moving that disk away frees enough space" 0 "$work/outside" ferry disk move inside/disk0 "$work/outside"
 check "and keeps its data" sh -c "ferry disk export inside/disk0 $work/inside.raw && cmp -n 1048576 $work/inside.raw $work/image"
 rm "$work/small/filler"
 require "another disk is there" from_image held
 exec 8<"$(ferry inspect held | jq -r '.disks[0].path')" 9<"$(ferry inspect held | jq -r '.disks[0].path').map"
-head -c 3M /dev/zero >"$work/small/filler" 2>/dev/null
+head -c 9M /dev/zero >"$work/small/filler" 2>/dev/null
 says "a move that frees no space reports where the disk is" 1 "*moved the disk to*rerun*" ferry disk move held/disk0 "$work/later"
 exec 8<&- 9<&-
 rm "$work/small/filler"
