@@ -81,6 +81,11 @@ static const struct {
      "declare-dead",
      .entry = {.machine = {RUNS}, .owner = {ON_A, .unbounded = true}},
      {.status.fenced = true}},
+    {VERDICT_STUCK, "--max-loss",
+     .entry = {.machine = {RUNS, .replica = "b"}, .owner = {ON_A}, .state = {SAYS("lease-lost")}}},
+    {VERDICT_STUCK, "was reinstalled",
+     .entry = {.machine.replica = "b",
+               .owner = {.holder = {.host = "a", .identity = "old"}, .replica.host = "b"}}},
     {VERDICT_STUCK, "bound to host 'gone'", .entry = {.machine.host = "gone"}},
     {VERDICT_STUCK, "refers to host 'gone'", .entry = {.machine.placement = rule_gone}},
 };
