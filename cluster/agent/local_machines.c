@@ -294,7 +294,7 @@ static void take_query(const json_t *query, struct local_report *report)
     const json_t *lease = json_object_get(query, "lease"), *epoch = json_object_get(lease, "epoch");
     if (!state || !epoch)
         return; // the process is exiting, or doesn't belong to the cluster
-    if (json_field_flag(query, "brief_pause")) // or "paused" would show until the next poll
+    if (json_field_flag(query, "brief_pause")) // "paused" would be shown until the next poll
         state = "running";
     snprintf(report->state, sizeof(report->state), "%s", state);
     const char *problem = json_field_text(query, "waits_for");

@@ -105,7 +105,7 @@ static void decide_consider(const struct placement *p, const struct known_machin
         decide_apply_machine(m, other, other->at);
     if (other->to)
         decide_apply_machine(m, other, other->to);
-    // If `m` ran on the host of the other machine's replica, it would block that failover.
+    // Running `m` where the other machine's replica is would block that machine's failover.
     if (other->replica_on && decide_exclude_each_other(m, other)) {
         struct known_host *h = placement_find_host(p, other->replica_on);
         if (h)

@@ -102,7 +102,7 @@ struct placement_storage {
     const char *last_host; // NULL: all hosts
     placement_names proofs[2];
     const char *tie;        // why a file or NIC prevents a failover, or NULL
-    const char *replica_on; // its replica's host, or NULL. It can't take over while `tie` is set
+    const char *replica_on; // its replica's host, or NULL; no failover while `tie` is set
     bool is_pinned;         // only the last host fits, whatever the proofs are
     bool may_try; // for a drain or an operator: also try targets that may not have its files
 };

@@ -74,11 +74,12 @@ static struct verdict verdict_of_disks(const struct record_view *view,
     if (!is_lost || host_is_cluster(owner->host) || replica_takes_over(view, entry))
         return (struct verdict){0};
     const bool has_replica = entry->machine.replica[0] && owner->replica.host[0];
-    if (has_replica && !is_down && !is_gone)
-        return verdict_make(VERDICT_STUCK,
-                            "its disks were on host '%s', which was reinstalled. If they're gone, "
-                            "stop the machine and run `ferry start %s --from-replica`",
-                            holder, name);
+    if (has_replica && !is_down)
+        return verdict_make(
+            VERDICT_STUCK,
+            "its disks were on host '%s', which was reinstalled. If the disks no "
+            "longer exist, stop the machine and run `ferry start %s --from-replica`",
+            holder, name);
     if (has_replica)
         return verdict_make(VERDICT_STUCK,
                             "its disks are on host '%s', which is lost, and the cluster won't use "
@@ -193,7 +194,8 @@ static struct verdict verdict_of_placed(const struct machine_entry *entry, const
         return verdict_make(VERDICT_STUCK, "%s", cause);
     if (strcmp(state, "lease-lost") == 0)
         return verdict_make(VERDICT_STUCK, "it is paused because its host lost its lease%s",
-                            entry->machine.replica[0] ? " or its replica exceeded --max-loss" : "");
+                            entry->machine.replica[0] ? " or its replica's lag reached --max-loss"
+                                                      : "");
     if (strcmp(state, "running") == 0 || strcmp(state, "paused") == 0)
         return migration_is_under_way(owner)
                    ? verdict_make(VERDICT_IN_PROGRESS, "it is migrating to '%s'",

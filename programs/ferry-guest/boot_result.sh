@@ -32,7 +32,8 @@ print_hidden_files() {
     [ -s $state/hidden ] || return 0
     sort -u $state/hidden | head -n 5 | sed 's/.*/warning: a shared folder hides &, which the guest wrote before mounting the folder/'
     ! grep -qFf $state/hidden /var/lib/cloud/instance/cloud-config.txt ||
-        echo "note: to write the file to the shared folder, add 'defer: true' to its write_files entry. This overwrites the host's file"
+        echo "note: to write the file to the shared folder, add 'defer: true' to its write_files entry." \
+            "This overwrites the file if it exists on the host"
 }
 
 check_mounts() {

@@ -30,17 +30,20 @@ resolve() { # PATH
     printf '%s\n' "$resolved"
 }
 
+# In some distributions, /home and /root are symbolic links. Other paths aren't resolved, because that could trigger an automount.
+list_accounts() {
+    sed "s|:/home/|:$(resolve /home)/|; s|:/root:|:$(resolve /root):|" /etc/passwd
+}
+
 # Prints the home directories of root, the regular users and the accounts in the user data. An account may not exist yet, so if the
-# path is in /home/NAME, that directory counts too. In some distributions, /home and /root are symbolic links.
+# path is in /home/NAME, that directory counts too.
 list_homes() { # PATH
     base=$(resolve /home)
-    {
-        echo /root
-        awk -F : '$3 >= 1000 && $3 < 60000 { print $6 }' /etc/passwd
-        sed -n 's/^[ -]*homedir: //p' /var/lib/cloud/instance/cloud-config.txt 2>/dev/null
-        name=${1#"$base"}/any name=${name#/}
-        ! is_within "$1" "$base" || printf '%s\n' "$base/${name%%/*}"
-    } | grep '^/.' | while IFS= read -r home; do resolve "$home"; done
+    resolve /root
+    list_accounts | awk -F : '$3 >= 1000 && $3 < 60000 && $6 ~ /^\/./ { print $6 }'
+    sed -n 's|^[ -]*homedir: \(/.\)|\1|p' /var/lib/cloud/instance/cloud-config.txt 2>/dev/null
+    name=${1#"$base"}/any name=${name#/}
+    ! is_within "$1" "$base" || printf '%s\n' "$base/${name%%/*}"
 }
 
 is_in_home() { # PATH
@@ -79,7 +82,7 @@ make_read_only() { # PATH
 # an error instead of writing to the guest's disk.
 mount_or_block() { # TAG PATH
     error=$({ make_mount_point "$2" && mount -t virtiofs "$1" "$2"; } 2>&1) || is_mounted "$1" "$2" || {
-        effect=$(! make_read_only "$2" || echo " (writes to the mount point were blocked)")
+        effect=$(! make_read_only "$2" || echo " (the mount point was made read-only)")
         record_failure "$1" "$2" "$(printf %s "$error" | head -n 1)$effect"
     }
 }
@@ -99,11 +102,11 @@ accept_copied_keys() {
 # If an outer folder is mounted already, the keys there are the host's, and the guest's have been copied.
 copy_keys_below() { # PATH
     install -d -m 755 $state/keys
-    while IFS=: read -r user _ _ _ _ home _; do
-        keys=$(resolve "$home")/.ssh/authorized_keys
+    list_accounts | while IFS=: read -r user _ _ _ _ home _; do
+        keys=$home/.ssh/authorized_keys
         [ ! -e "$state/keys/$user" ] || continue
         ! is_within "$keys" "$1" || [ ! -f "$keys" ] || cp -aL "$keys" "$state/keys/$user"
-    done </etc/passwd
+    done
 }
 
 # ---- one folder ----

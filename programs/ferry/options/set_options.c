@@ -6,6 +6,7 @@
 
 #include "base/bytes.h"
 #include "base/crc32c.h"
+#include "base/text/shell.h"
 #include "host/disks/inventory.h"
 #include "host/machines/login.h"
 #include "programs/ferry/port.h"
@@ -486,14 +487,17 @@ void set_options_warn_of_shares(const struct machine_config *before,
         fprintf(stderr,
                 "warning: '%s' was created by ferry 0.4.0, so its guest won't mount %s at boot\n",
                 config->name, share->mount);
-        if (config->guest_program)
+        if (config->guest_program) {
             fprintf(stderr, "note: to mount it, run `ferry wait --ready %s` after each boot\n",
                     config->name);
-        else
-            fprintf(
-                stderr,
-                "note: to mount it, run `mount -t virtiofs %s '%s'` in the guest after each boot\n",
-                share->tag, share->mount);
+            continue;
+        }
+        fprintf(stderr,
+                "note: after each boot, run this as root in the guest: "
+                "mount -t virtiofs -o X-mount.mkdir %s ",
+                share->tag);
+        shell_print_quoted(stderr, share->mount);
+        fputc('\n', stderr);
     }
 }
 
