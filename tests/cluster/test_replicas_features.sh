@@ -37,11 +37,20 @@ says "but can't leave disks behind on a host that is up" 1 "*only a cluster oper
 quiet on 1 vm rm acme/own --yes --wait
 
 # ---- operations that hold the machine ----
-reports_brief_pause() {
-    yes '{"id": 1, "method": "query"}' | timeout 30 socat - "UNIX-CONNECT:$work/run1/$(machine_field db uuid 3)/control.sock" 2>/dev/null |
-        grep -q brief_pause
+# The pause only lasts milliseconds, so ask again as soon as each reply arrives.
+await_brief_pause() {
+    timeout 120 python3 - "$work/run1/$(machine_field db uuid 3)/control.sock" <<'END'
+import socket, sys
+link = socket.socket(socket.AF_UNIX)
+link.connect(sys.argv[1])
+for line in link.makefile("rb"):
+    if b"brief_pause" in line:
+        sys.exit(0)
+    link.sendall(b'{"id": 1, "method": "query"}\n')
+sys.exit("the machine closed the connection")
+END
 }
-check "a query marks the pause for an update as brief" await reports_brief_pause
+check "a query marks the pause for an update as brief" await_brief_pause
 snapshots() { for n in 1 2 3 4 5 6 7 8; do quiet on 3 snapshot db "s$n" && quiet on 3 set db --cpu-weight "10$n" || return; done; }
 check "snapshots and settings wait for updates" snapshots
 check "a restore is replicated" eval 'quiet on 3 restore db s1 --yes && await replica_is db current h2 && is_exact db h2'
