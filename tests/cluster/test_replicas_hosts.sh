@@ -40,11 +40,28 @@ invariant "and keeps the intact disks" await has_lost_disks 1
 require "which can be deleted" eval 'await replica_is db current h1 && rm "$work"/ssd1/*.lost-* && swaps h2 h1'
 
 truncate -s 8M "$work/ssd1/impostor" && mv "$work/ssd1/impostor" "$work/ssd1/$disk"
-invariant "the replica can't be turned off while it may be the only copy" not on 3 set db --replica off
 quiet on 3 kill db
 check "a disk that was replaced while it ran isn't replicated" await status_warns "'db'.*disk1 was replaced" 3
 invariant "so the replica still has its records" eval 'quiet on 3 start db --from-replica --yes && await found_records db 1'
 require "and becomes the disk again" eval 'await replica_is db current h1 && rm "$work"/ssd1/*.lost-* && swaps h2 h1'
+
+replace_disk() { # with a copy, because the guest stops if its disks don't match
+    quiet on 3 pause db && cp "$work/ssd1/$disk" "$work/ssd1/impostor" && mv "$work/ssd1/impostor" "$work/ssd1/$disk" &&
+        await jq -e '.images[1].only_copy' "$work"/ssd2/.replicas/*/state
+}
+has_kept_records() { has_lost_disks 2 && ! cmp -s -n 8388608 "$work/ssd2/$disk".lost-*[0-9] /dev/zero; }
+require "the disk is replaced again" replace_disk
+require "the machine restarts with the new file" eval 'quiet on 3 kill db && quiet on 3 start db && await replica_is db current h2'
+invariant "which doesn't overwrite the only copy of the old one" has_kept_records
+check "the status reports that copy" await status_warns "'h2'.*ferry disk rm --host h2 .*lost-" 3
+check "which can be deleted" eval 'quiet on 3 disk rm --host h2 "ssd:$(cd "$work/ssd2" && ls "$disk".lost-*[0-9])" && ! has_lost_disks 2'
+require "a snapshot's disks are restored" eval 'quiet on 3 restore db first --yes && await replica_is db current h2'
+check "which doesn't count as a replacement" not has_lost_disks 2
+require "the disk is replaced a third time" replace_disk
+require "replication is turned off" eval 'quiet on 3 set db --replica off && await test ! -e "$work/ssd2/$disk"'
+invariant "which keeps the only copy too" has_kept_records
+require "the machine restarts" eval 'quiet on 3 kill db && rm "$work"/ssd2/*.lost-* && quiet on 3 start db'
+require "and is replicated again" eval 'quiet on 3 set db --replica auto && await replica_is db current h2'
 
 require "the host shuts down again" shuts_down 1
 disk=$work/ssd1/$(machine_field db 'description.disks[0].path[4:]' 3)

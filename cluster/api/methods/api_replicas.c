@@ -259,9 +259,9 @@ int api_vm_replica(struct api_call *call)
 
 static json_t *api_replicas_describe_lost_disk(const char *host, const json_t *pool)
 {
-    return json_sprintf("host '%s' still has disks from before a failover, which may have writes "
-                        "that didn't reach the replica. Delete each one when you no longer need "
-                        "it, starting with: ferry disk rm --host %s %s:%s",
+    return json_sprintf("host '%s' kept disks from before a failover or a disk replacement, which "
+                        "may have the only copy of some writes. Delete each one when you no longer "
+                        "need it, starting with: ferry disk rm --host %s %s:%s",
                         host, host, shell_plain_or(json_field_text(pool, "name"), "POOL"),
                         shell_plain_or(json_field_text(pool, "lost_disk"), "FILE"));
 }

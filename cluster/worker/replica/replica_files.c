@@ -167,6 +167,15 @@ static int replica_files_delete_image(const char *path, const struct uuid *machi
                : 0;
 }
 
+// Removes an image of the state, unless it's the only copy of a deleted disk.
+static int replica_files_discard_image(const json_t *image, const struct uuid *machine,
+                                       struct error *err)
+{
+    const char *path = json_field_text(image, "path");
+    return json_field_flag(image, "only_copy") ? replica_image_set_aside(path, machine, err)
+                                               : replica_files_delete_image(path, machine, err);
+}
+
 // ---- the log ----
 
 // Reads the frame at *at and advances. Returns 1, 0 if the log ends before a whole frame, or
@@ -292,7 +301,7 @@ int replica_files_apply(struct replica_files *replica, struct error *err)
     json_array_foreach (json_object_get(before, "images"), i, image) {
         const char *path = json_field_text(image, "path");
         if (!r && applies && !json_list_find(json_object_get(state, "images"), "path", path))
-            replica_files_delete_image(path, &replica->config.uuid, NULL);
+            replica_files_discard_image(image, &replica->config.uuid, NULL);
     }
     return replica_files_fail(r, err);
 }
@@ -457,31 +466,33 @@ static int replica_files_check_space(const struct replica_files *replica, struct
     return 0;
 }
 
-// Returns the inode that an image's disk had at the first update since the machine started.
-static uint64_t replica_files_find_inode(const struct replica_files *replica, const json_t *image)
+// If a disk's file is deleted or replaced while the machine runs, the replica has the only copy of
+// the guest's data. Notes that in the state, and never lets another file overwrite such an image.
+static int replica_files_protect_image(struct replica_files *replica, const json_t *image,
+                                       struct error *err)
 {
-    const char *path = replica->config.disks[json_field_number(image, "index")].path;
-    const json_t *known = json_list_find(json_object_get(replica->state, "images"), "path", path);
-    const bool is_same_run = json_field_number(replica->state, "owner_epoch") ==
-                             json_field_number(replica->begun, "owner_epoch");
-    return (is_same_run ? json_field_number(known, "inode") : 0)
-               ?: json_field_number(image, "inode");
-}
-
-// A running machine's updates follow its open files, but the last one reads the paths. If a file
-// was replaced in the meantime, the replica is the only copy of what the guest wrote.
-static int replica_files_check_inodes(const struct replica_files *replica, struct error *err)
-{
-    const json_t *image;
-    size_t i;
-    json_array_foreach (json_object_get(replica->begun, "images"), i, image)
-        if (json_field_flag(replica->begun, "is_stopped") &&
-            replica_files_find_inode(replica, image) != json_field_number(image, "inode"))
-            return error_set(
-                err, ESTALE,
-                "disk%u was replaced by another file. Start the machine to keep that file, or "
-                "pass --from-replica to use the replica",
-                replica->config.disks[json_field_number(image, "index")].number);
+    const struct disk_config *disk = &replica->config.disks[json_field_number(image, "index")];
+    json_t *known = json_list_find(json_object_get(replica->state, "images"), "path", disk->path);
+    const uint64_t file_id = json_field_number(image, "file_id");
+    const bool is_gone = !file_id || file_id != json_field_number(known, "file_id"),
+               is_only_copy = json_field_flag(known, "only_copy");
+    if (!known)
+        return 0;
+    // Between two runs, restores and migrations also replace the file.
+    if (file_id && json_field_number(replica->state, "owner_epoch") !=
+                       json_field_number(replica->begun, "owner_epoch"))
+        return is_gone && is_only_copy
+                   ? replica_image_set_aside(disk->path, &replica->config.uuid, err)
+                   : 0;
+    json_object_set_new(known, "only_copy", json_boolean(is_gone));
+    if (is_gone != is_only_copy &&
+        replica_files_fail(replica_files_save_state(replica, json_incref(replica->state)), err))
+        return -err->code;
+    if (is_gone && json_field_flag(replica->begun, "is_stopped"))
+        return error_set(err, ESTALE,
+                         "disk%u was replaced by another file. Start the machine to use that file, "
+                         "or pass --from-replica to use the replica",
+                         disk->number);
     return 0;
 }
 
@@ -489,6 +500,8 @@ int replica_files_begin(struct replica_files *replica, json_t *request, json_t *
                         struct error *err)
 {
     uint64_t missing = 0;
+    const json_t *image;
+    size_t n;
     if (!replica_files_is_valid_request(replica, request))
         return error_set(err, EPROTO, "the sender's request is invalid");
     if (replica_files_apply(replica, err) || // drops an unfinished update
@@ -506,8 +519,9 @@ int replica_files_begin(struct replica_files *replica, json_t *request, json_t *
     replica->begun = json_incref(request);
     // Opening an image may take over another file, after which the state is stale, too.
     int r = replica_files_drop_stale_state(replica);
-    if (!r && replica_files_check_inodes(replica, err))
-        return -err->code;
+    json_array_foreach (json_object_get(request, "images"), n, image)
+        if (!r && replica_files_protect_image(replica, image, err))
+            return -err->code;
     if (!r && !replica->state)
         r = replica_files_adopt_old_copies(replica);
     if (!r && replica_files_open_update(replica, &missing, err))
@@ -593,14 +607,15 @@ int replica_files_commit(struct replica_files *replica, const json_t *request, j
         return error_set(err, EPROTO, "the sender didn't start an update");
     json_array_foreach (json_object_get(replica->begun, "images"), i, image) {
         const uint64_t index = json_field_number(image, "index");
+        const uint64_t file_id = json_field_number(image, "file_id");
         const char *point =
             json_string_value(json_array_get(json_object_get(request, "points"), i));
         json_array_append_new(
             images,
-            json_pack("{s:I, s:s, s:s, s:I, s:I, s:s*}", "index", (json_int_t)index, "path",
+            json_pack("{s:I, s:s, s:s, s:I, s:I, s:b, s:s*}", "index", (json_int_t)index, "path",
                       replica->config.disks[index].path, "uuid", json_field_text(image, "uuid"),
-                      "size", (json_int_t)replica->files[index].size, "inode",
-                      (json_int_t)replica_files_find_inode(replica, image), "point", point));
+                      "size", (json_int_t)replica->files[index].size, "file_id",
+                      (json_int_t)file_id, "only_copy", !file_id, "point", point));
     }
     json_auto_t *state = json_from_fields((struct json_field[]){
         {"images", json_array_size(images) == i ? json_incref(images) : NULL},
@@ -746,7 +761,7 @@ int replica_files_remove(const char *directory, const struct uuid *machine, cons
     size_t i;
     int r = 0;
     json_array_foreach (json_object_get(state, "images"), i, one)
-        r = r ?: replica_files_delete_image(json_field_text(one, "path"), machine, err);
+        r = r ?: replica_files_discard_image(one, machine, err);
     json_array_foreach (paths, i, one)
         r = r ?: replica_files_delete_image(json_string_value(one), machine, err);
     return r ?: disk_files_delete_directory(directory, "state", NULL, err);

@@ -33,9 +33,10 @@ struct replica_files {
 int replica_files_open(struct replica_files *replica, const json_t *job, struct error *err);
 
 // Starts an update. The request is {images, files, variables_size, owner_epoch, is_stopped}.
-// `images` has {index, size, stored, inode, uuid, branch} for each disk, where `stored` is the
-// bytes of data for a first copy, and `files` has {size, digest} for each read-only file. Takes
-// over old copies of the disks, and moves diverged ones aside. Writes nothing if the replica is
+// `images` has {index, size, stored, file_id, uuid, branch} for each disk, where `stored` is the
+// bytes of data for a first copy, and `file_id` identifies the sender's file, or is 0 if that file
+// was deleted. `files` has {size, digest} for each read-only file. Takes over old copies of the
+// disks, and sets aside any file whose data exists nowhere else. Writes nothing if the replica is
 // already set up. *reply returns {state, missing}: the state, if any, and a bit for each `file`
 // that has no contents yet.
 int replica_files_begin(struct replica_files *replica, json_t *request, json_t **reply,
@@ -68,6 +69,7 @@ int replica_files_describe(json_t *job, json_t **result, struct error *err);
 // Records that the state was still exact at this time, without writing to the pool.
 void replica_files_note_time(const struct replica_files *replica, uint64_t time_ms);
 // Deletes the replica's directory, if there is one, and those of its images that are still marked
-// as a replica. `paths` lists further images, and may be NULL.
+// as a replica. The only copy of a deleted disk is set aside instead. `paths` lists further images,
+// and may be NULL.
 int replica_files_remove(const char *directory, const struct uuid *machine, const json_t *paths,
                          struct error *err);

@@ -123,8 +123,8 @@ static void replica_image_lost_path(const char *path, uint64_t epoch, char lost[
     snprintf(lost, PATH_MAX, "%s" POOL_LOST_INFIX "%" PRIu64, path, epoch);
 }
 
-// Renames a disk that has unreplicated writes. The epoch file moves last, so an interrupted rename
-// is retried.
+// Renames a file whose data exists nowhere else. The epoch file moves last, so an interrupted
+// rename is retried.
 static int replica_image_move_aside(const char *path, const struct disk_evidence *evidence,
                                     struct error *err)
 {
@@ -143,6 +143,16 @@ static int replica_image_move_aside(const char *path, const struct disk_evidence
             r = disk_files_move(from, to, err);
     }
     return r;
+}
+
+int replica_image_set_aside(const char *path, const struct uuid *machine, struct error *err)
+{
+    struct disk_evidence found;
+    auto_close int lock = -1;
+    if (managed_disk_examine_locked(path, &lock, &found, err))
+        return -err->code;
+    const bool is_replica = found.copy == DISK_COPY_REPLICA && uuid_equal(&found.machine, machine);
+    return is_replica ? replica_image_move_aside(path, &found, err) : 0;
 }
 
 int replica_image_retire(const char *path, const struct uuid *machine, const json_t *failover,

@@ -12,13 +12,13 @@
 #include "base/clock.h"
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
-#include "base/files/file_stamp.h"
 #include "base/json_fields.h"
 #include "base/wait_ready.h"
 #include "cluster/worker/replica/replica_files.h"
 #include "cluster/worker/replica/replica_job.h"
 #include "cluster/worker/snapshot_op.h"
 #include "host/backups/backup_source.h"
+#include "host/disks/inventory.h"
 #include "host/disks/managed_disks.h"
 #include "host/machines/machine_client.h"
 #include "migrate/disk_fingerprint.h"
@@ -270,13 +270,14 @@ static json_t *replica_sender_describe(const struct replica_sender *s, struct er
             continue;
         // Counting is slow, and only a first copy needs the result.
         auto_close int fd = s->state ? -1 : path_open(file, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
+        const struct inventory_file_id id = inventory_read_file_id(file);
+        const uint64_t file_id = s->source.disks[disk].is_deleted ? 0 : id.inode ^ id.born_ns;
         json_array_append_new(
             images, json_pack("{s:i, s:I, s:I, s:I, s:s, s:I}", "index", (int)disk, "size",
                               (json_int_t)s->source.disks[disk].size, "stored",
-                              (json_int_t)(fd < 0 ? 0 : file_range_count_data(fd)), "inode",
-                              (json_int_t)(file_stamp_read(file).inode & INT64_MAX), "uuid",
-                              uuid_format(&identity->uuid, uuid), "branch",
-                              (json_int_t)disk_identity_state(identity)));
+                              (json_int_t)(fd < 0 ? 0 : file_range_count_data(fd)), "file_id",
+                              (json_int_t)file_id, "uuid", uuid_format(&identity->uuid, uuid),
+                              "branch", (json_int_t)disk_identity_state(identity)));
     }
     json_array_foreach (json_object_get(s->job.request, "files"), i, path) {
         auto_close int fd = replica_sender_open_file(json_string_value(path), err);
