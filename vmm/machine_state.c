@@ -1,4 +1,5 @@
 #include "vmm/machine_state.h"
+#include "devices/pvpanic.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -108,6 +109,7 @@ int machine_state_save(struct machine *m, struct byte_writer *w, struct error *e
     byte_writer_u8(w, m->guest_needs_time || machine_agent_clock_is_wrong(m));
     byte_writer_u8(w, press == BUTTON_HOST_SHUTDOWN ? BUTTON_SOURCE_SHUTDOWN : press);
     byte_writer_u64(w, m->button.left_ns);
+    byte_writer_u8(w, (uint8_t)m->panic);
     end_part(w, start);
     byte_writer_string(w, "");
     return w->failed ? error_set_errno(err, ENOMEM, "cannot save the machine state") : 0;
@@ -177,6 +179,7 @@ static void load_pending(struct machine *m, struct byte_reader *reader, bool is_
     // Version 0.4.0 neither writes nor reads the remaining fields.
     const uint8_t reason = byte_reader_u8(reader);
     const uint64_t left_ns = byte_reader_u64(reader);
+    m->panic = byte_reader_u8(reader) & PVPANIC_EVENTS;
     if (reader->failed || !is_migration || reason >= BUTTON_HOST_SHUTDOWN)
         return;
     m->button.reason = reason;

@@ -23,6 +23,9 @@ check "paused, it can be looked at" panic held panic --on-panic pause --detach
 check "it is paused" await state held paused
 says "ferry ps shows why" 0 "*held*paused (guest panicked)*" ferry ps
 check "ferry why suggests a dump" eval 'ferry why held | grep -q "ferry dump held"'
+require "it's saved and restored" eval 'ferry snapshot held "$work/held" && ferry restore "$work/held" --name copy --detach'
+says "the copy shows the panic too" 0 "*copy*paused (guest panicked)*" eval 'ferry ps | grep copy'
+ferry kill copy >/dev/null
 check "resumed, it goes on" ferry resume held
 ferry wait held >/dev/null 2>&1
 check "to its end" console_has held "mode=panic known=3 survived"
