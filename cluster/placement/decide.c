@@ -219,6 +219,14 @@ static bool decide_group_fits(const struct known_host *h, const struct known_mac
     return (uint64_t)m->cpus * 1000 + need->cpus <= cpus && m->memory + need->memory <= memory;
 }
 
+// Unlike other CPU features, nesting is usually missing because of a KVM module parameter.
+static bool decide_lacks_nesting(const struct known_host *h, const struct known_machine *m)
+{
+    const struct cpu_feature *missing =
+        cpu_profile_missing_feature(&m->processor.profile, &h->processor.profile);
+    return !h->processor.lacks_kvm && missing && strcmp(missing->name, CPU_FEATURE_NESTED) == 0;
+}
+
 // The cheap checks come first. *lacking is set to the missing word, for the explanation.
 static enum placement_reason decide_check_host(const struct known_host *h, const struct question *q,
                                                word *lacking)
@@ -244,7 +252,7 @@ static enum placement_reason decide_check_host(const struct known_host *h, const
         return reason;
     if (h->processor.lacks_kvm || (m->cpu_id && m->cpu_id != h->cpu_id) ||
         cpu_profile_compare(&m->processor.profile, &h->processor.profile) != CPU_FITS)
-        return PLACEMENT_CPU_MODEL;
+        return decide_lacks_nesting(h, m) ? PLACEMENT_NESTING : PLACEMENT_CPU_MODEL;
     return decide_check_capacity(h, q);
 }
 
@@ -499,6 +507,8 @@ static const struct {
     [PLACEMENT_NETS] = {"nets", "are missing a network", "is missing a network"},
     [PLACEMENT_CPU_MODEL] = {"cpu-model", "have an incompatible CPU or no KVM",
                              "has an incompatible CPU or no KVM"},
+    [PLACEMENT_NESTING] = {"nesting", "don't allow nested virtualization (see `ferry doctor`)",
+                           "doesn't allow nested virtualization (see `ferry doctor`)"},
     [PLACEMENT_CPUS] = {"cpus", "have too few CPUs", "has too few CPUs"},
     [PLACEMENT_MEMORY] = {"memory", "have too little memory", "has too little memory"},
     [PLACEMENT_CLAIMED] = {"in-use", "already run a machine with the same port or tap",

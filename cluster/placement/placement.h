@@ -182,6 +182,7 @@ enum placement_reason {
     PLACEMENT_SPACE,   // not enough space for copies of the disks
     PLACEMENT_NETS,
     PLACEMENT_CPU_MODEL,
+    PLACEMENT_NESTING,
     PLACEMENT_CPUS,
     PLACEMENT_MEMORY,
     PLACEMENT_CLAIMED,    // another machine on the host uses one of its ports or taps

@@ -128,6 +128,11 @@ START_TEST(test_filters)
     check_reason("m", "other", PLACEMENT_CPU_MODEL, "differs");
     check_reason("m", "small", PLACEMENT_CPUS, "needs 2, host has 1");
     check_reason("m", "tight", PLACEMENT_MEMORY, "needs 4 GiB, 2 GiB of 2 GiB free");
+    struct placement_machine nested = machine("nested");
+    cpu_feature_put(cpu_feature_find(CPU_FEATURE_NESTED, strlen(CPU_FEATURE_NESTED)),
+                    &nested.processor.profile.features, true);
+    placement_set_machine(p, &nested);
+    check_reason("nested", "good", PLACEMENT_NESTING, "ferry doctor");
     m.only_on = "plain";
     placement_set_machine(p, &m);
     check_reason("m", "good", PLACEMENT_OTHER_HOST, "can only run on plain");
