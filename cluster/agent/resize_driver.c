@@ -4,7 +4,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/agent/local_links.h"
-#include "host/machines/live_resize.h"
+#include "host/guest/live_resize.h"
 
 enum { CALL_TIMEOUT_MS = 2000 };
 

@@ -370,7 +370,7 @@ static int client_create(struct guest_client **out, int fd, guest_client_dial *d
     return 0;
 }
 
-int guest_client_check_port(const struct control_client *control, struct error *err)
+static int guest_client_check_port(const struct control_client *control, struct error *err)
 {
     return control_client_has_feature(control, "guest-program")
                ? 0
@@ -389,6 +389,27 @@ int guest_client_open(struct guest_client **client, const struct runtime_dir *di
     int fd = guest_client_check_port(control, err)
                  ?: machine_client_open_stream(control, "guest.connect", ACCESS_TIMEOUT_MS, err);
     control_client_close(control);
+    return fd < 0 ? fd : client_create(client, fd, NULL, NULL, err);
+}
+
+int guest_client_dial_proxy(struct control_client *proxy, struct error *err)
+{
+    const int r = guest_client_check_port(proxy, err)
+                      ?: control_client_call(proxy, "guest.connect", NULL, NULL, 0,
+                                             ACCESS_TIMEOUT_MS, NULL, err);
+    if (r) {
+        control_client_close(proxy);
+        return r;
+    }
+    const int fd = control_client_release(proxy);
+    send(fd, "", 1, MSG_NOSIGNAL); // the proxy waits for a byte. The client notices a failure
+    return fd;
+}
+
+int guest_client_open_proxied(struct guest_client **client, struct control_client *proxy,
+                              struct error *err)
+{
+    const int fd = guest_client_dial_proxy(proxy, err);
     return fd < 0 ? fd : client_create(client, fd, NULL, NULL, err);
 }
 

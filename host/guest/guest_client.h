@@ -15,13 +15,17 @@ struct guest_client;
 
 // Whether a machine runs, and the program in it, according to its answer to "query".
 bool guest_program_can_answer(const json_t *summary);
-// Returns -ENOTSUP with a message if the machine has no port for the program.
-int guest_client_check_port(const struct control_client *control, struct error *err);
 
 // Connects to a running machine of this host. The program needn't run yet. Returns 0 or -errno with
 // a message: -ENOTSUP if the machine has no port for the program.
 int guest_client_open(struct guest_client **client, const struct runtime_dir *dir, const char *name,
                       struct error *err);
+// Turns a connection to a cluster machine's control proxy into a socket that leads to the machine's
+// hub. Takes ownership of `proxy`. Returns the socket, or -errno with a message.
+int guest_client_dial_proxy(struct control_client *proxy, struct error *err);
+// Connects through that socket, and doesn't reconnect if it closes. Takes ownership of `proxy`.
+int guest_client_open_proxied(struct guest_client **client, struct control_client *proxy,
+                              struct error *err);
 // Returns a new socket after "guest.connect", or -errno with a message. -ESRCH is final.
 typedef int guest_client_dial(void *opaque, struct error *err);
 // Connects to a machine of a cluster. The client's thread dials again when the connection breaks.

@@ -19,7 +19,7 @@ $(B)/obj/host/images/seed_program.o: ALL_CFLAGS += -Wa,-I$(BUILD_ROOT)
 $(B)/obj/host/guest/guest_identity.o: programs/ferry-guest/identity.sh
 $(B)/obj/programs/ferry/guest/login_check.o: programs/ferry-guest/ssh_status.sh
 $(B)/obj/programs/ferry/guest/guest_boot.o: programs/ferry-guest/boot_result.sh programs/ferry-guest/mount_shares.sh
-ONLINE_SCRIPT_OBJS := $(B)/obj/programs/ferry/set_size.o $(filter %/hotplug.o,$(GUEST_PROGRAM_OBJS))
+ONLINE_SCRIPT_OBJS := $(B)/obj/host/guest/live_resize.o $(filter %/hotplug.o,$(GUEST_PROGRAM_OBJS))
 $(ONLINE_SCRIPT_OBJS): programs/ferry-guest/online.sh
 # ccache's depend mode doesn't notice the files that the assembler includes.
 $(addprefix $(B)/obj/,host/images/seed_program.o host/guest/guest_identity.o programs/ferry/guest/guest_boot.o \

@@ -1,8 +1,8 @@
 #!/bin/sh
 # Brings hot-plugged CPUs and memory online, which Debian 12 and many other distributions don't do themselves. ferry-guest runs
-# this script automatically, and `ferry set` sends it to confirm the result. It uses only shell builtins.
+# this script automatically, and the host sends it during a resize to confirm the result. It uses only shell builtins.
 #
-# $RESOURCE is "cpus" or "memory". `ferry set` also passes the expected $SIZE, and the script then prints how many CPUs or
+# $RESOURCE is "cpus" or "memory". The host also passes the expected $SIZE, and the script then prints how many CPUs or
 # bytes are still missing.
 exec 2>/dev/null
 [ -n "$SIZE" ] || exec >/dev/null

@@ -452,16 +452,15 @@ static int set_apply(struct change *change, struct error *err)
     const struct set_options *o = change->set;
     struct error size_error = {0}; // doesn't prevent the other changes
     json_auto_t *outcome = NULL;
-    struct set_guest guest = {.name = change->name};
-    int r = 0, resized = change->client ? set_size_apply(o, &guest, change->client, &change->resize,
-                                                         &outcome, &size_error)
+    int r = 0, resized = change->client ? set_size_apply(change->client, &change->resize, &outcome,
+                                                         &size_error)
                                         : 0;
     if (resized)
         error_prefix(&size_error, "cannot resize '%s' live%s", change->name,
                      change->is_unnamed ? "" : " (the new size was saved)");
     else
-        resized = set_size_report(o, &guest, outcome, set_effect_of(change, NULL), change->report,
-                                  &size_error);
+        resized = set_size_report(o, change->name, outcome, set_effect_of(change, NULL),
+                                  change->report, &size_error);
     set_options_report_deferred(o, change->report);
     if (change->restart != UNCHANGED)
         set_report_add(change->report,
@@ -590,7 +589,7 @@ static int set_check(struct change *change, struct set_options *o, struct error 
                 ?: host_path_admit_shares(&trial, err);
     if (!r)
         r = machine_config_check(&trial, err);
-    change->resize.name = change->name;
+    change->resize = (struct live_resize){.name = change->name, .dir = change->dir};
     if (!r && change->client)
         r = set_size_plan(o, change->client, change->is_unnamed, &change->resize, err);
     if (!r)

@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: check kvm namespaces
-# ferry exec, cp and freezing with ferry-guest in a cluster: a command follows its machine.
+# ferry exec, cp and freezing with ferry-guest in a cluster: a command follows its machine. Resizing uses the same agent.
 security=
 . tests/lib/hosts.sh
 . tests/lib/guest_program.sh
@@ -48,4 +48,16 @@ says "and when it can't reach a server that listens" 255 "*doesn't respond*firew
 on 1 inspect web >"$work/inspected.json"
 check "the output of inspect creates a similar machine" on 1 vm create twin --file "$work/inspected.json" --stopped
 says "with the same settings" 0 test=program eval 'on 1 inspect twin | jq -r .description.append'
+
+# The container's /sys is an ordinary directory, so the test decides which CPUs the guest finds.
+require "a resizable machine starts" eval 'on 1 vm create app --file "$work/web.json" --max-cpus 4 --wait && on 1 wait --ready app'
+cpus=$work/guests/$(machine_field app uuid)/sys/devices/system/cpu
+mkdir -p "$cpus/cpu0" "$cpus/cpu1" && touch "$cpus/uevent" && echo 0 >"$cpus/cpu1/online"
+resize_with_api() { # CPUS
+    on 2 cluster api vm.set name=app "revision=$(machine_field app revision)" "next={\"cpus\": $1}" live=true \
+        timeout_ns=1000000000 --format json | jq -c '.resize.cpus | [.actual, .reached, .unconfirmed]'
+}
+says "the API adds a vCPU" 0 '?2,true,null?' resize_with_api 2
+check "and has the guest agent bring it online" grep -x 1 "$cpus/cpu1/online"
+says "a vCPU that the guest doesn't use isn't counted" 0 '?2,false,null?' resize_with_api 3
 finish

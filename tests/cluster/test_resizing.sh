@@ -161,10 +161,8 @@ reports_panic() { on 1 cluster status | grep -q "broken.*panicked"; }
 check "which the status reports" await reports_panic
 remove broken
 
-echo '{"guest_program": true}' >"$work/agent.json"
-require "a tenant's machine has an agent" create app cpus --tenant acme --file "$work/agent.json" --max-cpus 2
-says "so the tenant isn't told that it's missing" 0 "app: 2 CPUs: effective now?note: 'app' is not protected*" \
-    as ada set app --cpus 2
+require "a tenant's machine has no agent" create app cpus --tenant acme --max-cpus 2
+says "so the tenant is told what to run in the guest" 0 "app: 2 CPUs: effective now*in the guest: *cpu*/online*" as ada set app --cpus 2
 socket=$work/run$(host_of acme/app)/$(machine_field acme/app uuid)/control.sock
 require "the machine becomes unreachable" mv "$socket" "$socket.away"
 says "which defers a change" 0 "*next start*unreachable*" as ada set app --cpus 1

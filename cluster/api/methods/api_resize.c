@@ -13,6 +13,14 @@
 
 enum { AGENT_MS = 10000, POLL_MS = 50 };
 
+static int api_resize_connect(void *opaque, struct control_client **proxy)
+{
+    struct api_call *call = opaque;
+    const int r = reach_control(call, proxy);
+    call->err = (struct error){0}; // a resize doesn't require the guest agent
+    return r;
+}
+
 int api_resize_plan(struct api_call *call, struct api_resize *resize)
 {
     auto_spec struct machine_spec next = {0};
@@ -29,6 +37,9 @@ int api_resize_plan(struct api_call *call, struct api_resize *resize)
         return 0;
     const struct live_resize wanted = {
         .name = resize->name,
+        .timeout_ns = api_number(call, "timeout_ns", DEVICE_REMOVE_NS),
+        .connect = api_resize_connect,
+        .opaque = call,
         .cpus.previous = entry->machine.cpus,
         .memory.previous = entry->machine.memory,
         .cpus.wanted = sizes & CONFIG_CPUS ? next.config.cpus : 0,
@@ -43,6 +54,7 @@ int api_resize_plan(struct api_call *call, struct api_resize *resize)
         error_set(&plan->cpus.deferred, EAGAIN, "the machine is unreachable");
         plan->memory.deferred = plan->cpus.deferred;
     }
+    live_resize_prepare_guest(plan);
     call->resize = resize;
     call->err = (struct error){0};
     return 0;
@@ -160,9 +172,7 @@ int api_resize_await(struct api_call *call)
 {
     json_t *outcome = NULL;
     api_resize_await_agent(call);
-    if (live_resize_finish(&call->resize->plan, call->resize->machine,
-                           api_number(call, "timeout_ns", DEVICE_REMOVE_NS), &outcome,
-                           &call->err)) {
+    if (live_resize_finish(&call->resize->plan, call->resize->machine, &outcome, &call->err)) {
         log_info("cannot confirm the new size of '%s': %s", call->resize->name, call->err.message);
         return api_refuse(call, EIO,
                           "the new size was saved, but the machine didn't confirm it, probably "

@@ -3,7 +3,7 @@
 #pragma once
 
 #include "cluster/api/methods.h"
-#include "host/machines/live_resize.h"
+#include "host/guest/live_resize.h"
 
 struct api_resize {
     struct control_client *machine; // the caller closes it
@@ -12,8 +12,9 @@ struct api_resize {
     struct live_resize plan;
 };
 
-// Asks the machine which sizes in the parameter `next` it can apply live, and sets call->resize
-// unless no guest is running. Fails only if the machine's records can't be read.
+// Asks the machine which sizes in the parameter `next` it can apply live, prepares its guest,
+// and sets call->resize unless no guest is running. Fails only if the machine's records can't be
+// read.
 int api_resize_plan(struct api_call *call, struct api_resize *resize);
 // Stores the plan's targets in `after`, a copy of the machine's record. Growth is deferred instead
 // if the machine's host doesn't have the capacity.

@@ -23,7 +23,8 @@
 #include "vmm/config/machine_spec.h"
 
 enum { TRIES = 10 }; // other clients may change the machine at the same time
-enum { DEVICE_CALL_MS = (API_DEVICE_SECONDS + 30) * 1000 };
+// The margin covers a resize's waits for the host's agent and for the guest agent.
+enum { DEVICE_CALL_MS = (API_DEVICE_SECONDS + 120) * 1000 };
 
 struct vm_change {
     const struct set_options *set;
@@ -105,13 +106,7 @@ static int vm_set_save_once(struct vm_change *change, struct error *err)
         json_pack("{s:O, s:o, s:o*}", "revision", json_object_get(change->machine, "revision"),
                   "next", machine_spec_changes(&after, changed), "use_room",
                   o->use_spare_capacity ? json_true() : NULL);
-    struct set_guest guest = {.name = change->name};
     if (sizes && change->running) {
-        if (change->running->guest_program && cluster_access_is_tenant(&o->common))
-            guest.agent = SET_AGENT_ASSUMED;
-        if (sizes & CONFIG_MEMORY && after.memory > change->running->memory &&
-            strcmp(output_text_of(change->machine, "state"), "paused") != 0)
-            set_size_prepare_guest(o, &guest);
         json_object_set_new(params, "live", json_true());
         json_field_set_number(params, "timeout_ns",
                               MIN(o->timeout_ns, API_DEVICE_SECONDS * NSEC_PER_SEC));
@@ -124,7 +119,7 @@ static int vm_set_save_once(struct vm_change *change, struct error *err)
     }
     if (r)
         return r;
-    set_size_report(o, &guest, json_object_get(result, "resize"), SET_NOW, change->report,
+    set_size_report(o, change->name, json_object_get(result, "resize"), SET_NOW, change->report,
                     &change->shortfall);
     vm_set_report_saved(change, &after);
     return 0;

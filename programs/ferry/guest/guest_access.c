@@ -1,7 +1,6 @@
 #include "programs/ferry/guest/guest_access.h"
 
 #include <stdio.h>
-#include <sys/socket.h>
 
 #include "base/json_fields.h"
 #include "host/machines/running_machine.h"
@@ -14,7 +13,6 @@ static void guest_access_close_link(struct guest_access *access)
     access->has_link = false;
 }
 
-// The control proxy on the machine's host passes the whole connection on to the machine's hub.
 static int guest_access_dial(void *opaque, struct error *err)
 {
     struct guest_access *access = opaque;
@@ -25,14 +23,8 @@ static int guest_access_dial(void *opaque, struct error *err)
         return error_is(err, "not-found") ? -ESRCH : r;
     access->has_link = true;
     memcpy(access->machine, link->uuid, sizeof(link->uuid));
-    r = guest_client_check_port(link->client, err)
-            ?: machine_link_call(link, "guest.connect", NULL, NULL, err);
-    if (r)
-        return r;
-    int fd = control_client_release(link->client);
+    const int fd = guest_client_dial_proxy(link->client, err);
     link->client = NULL;
-    // The control proxy waits for a byte. The client notices a failure.
-    send(fd, "", 1, MSG_NOSIGNAL);
     return fd;
 }
 

@@ -85,7 +85,10 @@ static void set_report_print_entry(const json_t *entry, const char *name)
         printf("%s: memory was rounded up to %s, because it's added in 128 MiB blocks\n", name,
                output_text_of(entry, "rounded_to"));
     fflush(stdout);
-    if (json_object_get(entry, "reason"))
+    if (json_object_get(entry, "reduced_to"))
+        fprintf(stderr, "note: only reduced to %s for now, because %s\n",
+                output_text_of(entry, "reduced_to"), output_text_of(entry, "reason"));
+    else if (json_object_get(entry, "reason"))
         fprintf(stderr, "note: not applied live because %s\n", output_text_of(entry, "reason"));
     if (json_object_get(entry, "guest_command"))
         fprintf(stderr,

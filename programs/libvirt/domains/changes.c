@@ -2,9 +2,10 @@
 #include <errno.h>
 #include <sys/param.h>
 
+#include "base/retry.h"
 #include "devices/net/net_mac.h"
+#include "host/guest/live_resize.h"
 #include "host/machines/device_calls.h"
-#include "host/machines/live_resize.h"
 #include "host/machines/machine_client.h"
 #include "programs/libvirt/domains/definition.h"
 #include "programs/libvirt/domains/metadata.h"
@@ -295,6 +296,19 @@ static int change_resize_disk(struct libvirt_call *call, struct domain *domain)
                 : -EINVAL;
 }
 
+// libvirt's clients can't show a warning, so memory that the guest leaves offline is an error.
+// `before` is the result of live_resize_read_guest_memory() before the memory was added.
+static int change_await_online(struct libvirt_call *call, struct domain *domain, uint64_t before)
+{
+    struct retry retry = retry_begin(ACCESS_TIMEOUT_MS, 100);
+    while (live_resize_read_guest_memory(domain->client) == before)
+        if (!retry_pause(&retry))
+            return error_set(call->err, ETIMEDOUT,
+                             "the memory was added, but the guest left it offline. Run this as "
+                             "root in the guest: " LIVE_RESIZE_ONLINE_MEMORY);
+    return 0;
+}
+
 // Applies a change to either the vCPUs or the memory of a running domain. Planning may round
 // resize->memory.wanted up.
 static int change_live_size(struct libvirt_call *call, struct domain *domain,
@@ -304,6 +318,8 @@ static int change_live_size(struct libvirt_call *call, struct domain *domain,
     const struct size_change *change = is_cpus ? &resize->cpus : &resize->memory;
     json_auto_t *outcome = NULL;
     resize->name = domain->machine;
+    resize->dir = call->dir;
+    resize->timeout_ns = DEVICE_REMOVE_NS;
     // The first call fails cleanly if the machine is unresponsive.
     if (domain_call(call, domain, "query", NULL, NULL) ||
         live_resize_plan(resize, domain->client, call->err))
@@ -311,14 +327,18 @@ static int change_live_size(struct libvirt_call *call, struct domain *domain,
     if (change->deferred.code)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE, "cannot change the %s: %s",
                             is_cpus ? "vCPU count" : "memory size", change->deferred.message);
+    live_resize_prepare_guest(resize);
+    const uint64_t online = resize->memory.target > resize->memory.previous && !resize->has_agent
+                                ? live_resize_read_guest_memory(domain->client)
+                                : 0;
     if (live_resize_request(domain->client, resize->cpus.target, resize->memory.target,
                             ACCESS_TIMEOUT_MS, call->err) ||
-        live_resize_finish(resize, domain->client, DEVICE_REMOVE_NS, &outcome, call->err))
+        live_resize_finish(resize, domain->client, &outcome, call->err))
         return -call->err->code;
     const json_t *result = json_object_get(outcome, is_cpus ? "cpus" : "memory");
     const uint64_t actual = json_field_number(result, "actual");
     if (json_field_flag(result, "reached"))
-        return 0;
+        return online ? change_await_online(call, domain, online) : 0;
     return error_set(
         call->err, ETIMEDOUT, "timed out waiting for the guest, which still has %llu %s",
         (unsigned long long)(is_cpus ? actual : actual >> 20), is_cpus ? "vCPUs" : "MiB");
@@ -352,7 +372,9 @@ static int change_memory(struct libvirt_call *call, struct domain *domain)
                 call, LIBVIRT_WRONG_STATE,
                 "cannot change the maximum memory of a running domain. Use --config "
                 "and restart the domain, or add memory with `ferry set --memory`");
-        r = size > domain->running->config.memory
+        // Added memory has to go first, because the balloon can't take any that is offline.
+        r = MAX(size, domain->running->config.memory) >
+                    machine_config_boot_size(&domain->running->config).memory
                 ? change_live_size(call, domain, &resize)
                 : domain_call(call, domain, "balloon", json_pack("{s:I}", "size", (json_int_t)size),
                               NULL);

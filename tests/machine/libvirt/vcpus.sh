@@ -30,5 +30,6 @@ await has_printed ram blocks=0
 check "and grows to its maximum" eval 'virsh setmem ram 100M --live --config && await has_printed ram blocks=1'
 says "which is saved in whole blocks" 0 "*<memory unit='KiB'>163840<*" virsh dumpxml --inactive ram
 says "but no further" 1 "*maximum of 160 MiB*" virsh setmem ram 1G --live
+check "shrinking it unplugs the added memory" eval 'virsh setmem ram 32M --live && described ram ".memory == 33554432"'
 says "virsh dump points to ferry's command" 1 "*ferry dump*" virsh dump --memory-only web "$work/core"
 finish

@@ -129,8 +129,9 @@ function resizeText(machine, outcome) {
         [outcome.cpus, (count) => many(count, 'vCPU')],
         [outcome.memory, (size) => `${bytes(size)} of memory`],
     ].filter(([part]) => part);
-    const text = parts.map(([{ wanted, actual, reached, deferred }, format]) => {
+    const text = parts.map(([{ wanted, actual, reached, deferred, unconfirmed }, format]) => {
         if (deferred) return `${machine.name} will have ${format(wanted)} at its next start: ${deferred}.`;
+        if (reached && unconfirmed) return `${machine.name} now has ${format(actual)}. Its guest agent isn't available, so you may need to bring the new resources online in the guest.`;
         return reached ? `${machine.name} now has ${format(actual)}.` : `You requested ${format(wanted)}, but the guest has ${format(actual)}. The new size is saved.`;
     });
     if (parts.some(([part]) => !part.reached && !part.deferred)) throw new Error(text.join(' '));

@@ -1,13 +1,18 @@
-#include "host/machines/live_resize.h"
+#include "host/guest/live_resize.h"
 
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
 #include "base/clock.h"
+#include "base/file_symbol.h"
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "base/retry.h"
 #include "base/units.h"
+#include "host/guest/guest_script.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_scope.h"
 #include "host/machines/run_record.h"
@@ -16,7 +21,11 @@
 #include "vmm/host_memory.h"
 #include "vmm/sched/cpu_cgroup.h"
 
+FILE_SYMBOL("live_resize_script", "programs/ferry-guest/online.sh");
+extern const char live_resize_script[];
+
 enum { FIRST_PAUSE_MS = 2, LONGEST_PAUSE_MS = 100, STATISTICS_MS = 5000 };
+enum { ONLINE_PAUSE_MS = 50, SHORTEST_AGENT_MS = 1000 };
 
 // Replaces *status, which may be NULL, with the result of a method that takes no parameters.
 static int live_resize_ask(struct control_client *machine, const char *method, json_t **status,
@@ -109,21 +118,42 @@ static bool live_resize_takes_more(const struct size_change *memory, const json_
            memory->wanted < MIN(requested ?: UINT64_MAX, ballooned);
 }
 
+// Replaces *balloon until it has statistics that the guest sent after `since_ns`. Returns whether
+// they arrived in time, or -errno with a message.
+static int live_resize_await_statistics(struct control_client *machine, json_t **balloon,
+                                        uint64_t since_ns, struct error *err)
+{
+    struct retry retry = retry_begin(STATISTICS_MS, LONGEST_PAUSE_MS);
+    while (!*balloon ||
+           json_field_number(*balloon, "statistics_age_ns") > clock_monotonic_ns() - since_ns) {
+        if (*balloon && !retry_pause(&retry))
+            return false;
+        if (live_resize_ask(machine, "balloon", balloon, err))
+            return -err->code;
+    }
+    return true;
+}
+
+uint64_t live_resize_read_guest_memory(struct control_client *machine)
+{
+    json_auto_t *balloon = NULL;
+    const int is_fresh =
+        live_resize_await_statistics(machine, &balloon, clock_monotonic_ns(), &(struct error){0});
+    return is_fresh > 0 ? json_field_number(json_object_get(balloon, "statistics"), "total_bytes")
+                        : 0;
+}
+
 // Linux gives up memory even if it then has to kill processes, so a mistyped size could crash it.
 // Defers such a change, based on statistics that the guest has sent since `since_ns`. Replaces
 // *balloon while waiting for them.
 static int live_resize_check_available(struct size_change *memory, struct control_client *machine,
                                        json_t **balloon, uint64_t since_ns, struct error *err)
 {
-    struct retry retry = retry_begin(STATISTICS_MS, LONGEST_PAUSE_MS);
-    while (json_field_number(*balloon, "statistics_age_ns") > clock_monotonic_ns() - since_ns) {
-        if (!retry_pause(&retry)) {
-            live_resize_defer(memory, "the guest didn't report its available memory in time");
-            return 0;
-        }
-        if (live_resize_ask(machine, "balloon", balloon, err))
-            return -err->code;
-    }
+    const int is_fresh = live_resize_await_statistics(machine, balloon, since_ns, err);
+    if (!is_fresh)
+        live_resize_defer(memory, "the guest didn't report its available memory in time");
+    if (is_fresh <= 0)
+        return is_fresh;
     const json_t *statistics = json_object_get(*balloon, "statistics");
     const uint64_t available = json_field_number(statistics, "available_bytes");
     // An unfinished shrink may have made progress since `memory->previous` was read.
@@ -157,6 +187,7 @@ int live_resize_plan(struct live_resize *resize, struct control_client *machine,
         live_resize_ask(machine, "query", &summary, err) ||
         (now->boot_size.cpus && live_resize_ask(machine, "resize", &status, err)))
         return -err->code;
+    resize->has_agent = guest_program_can_answer(summary);
     resize->has_balloon = now->balloon && resize->memory.wanted;
     if (resize->has_balloon && live_resize_ask(machine, "balloon", &balloon, err))
         return -err->code;
@@ -173,6 +204,60 @@ int live_resize_plan(struct live_resize *resize, struct control_client *machine,
         return live_resize_check_available(&resize->memory, machine, &balloon, start_ns, err);
     }
     return 0;
+}
+
+// ---- the guest agent ----
+
+// Returns a connection to the agent once it's running, or NULL.
+static struct guest_client *live_resize_open_agent(const struct live_resize *resize)
+{
+    struct control_client *proxy;
+    struct guest_client *agent;
+    struct error ignored = {0};
+    if (resize->dir ? guest_client_open(&agent, resize->dir, resize->name, &ignored)
+                    : resize->connect(resize->opaque, &proxy) ||
+                          guest_client_open_proxied(&agent, proxy, &ignored))
+        return NULL;
+    const uint64_t wait_ms = MAX(resize->timeout_ns / NSEC_PER_MSEC, SHORTEST_AGENT_MS);
+    if (guest_client_await_program(agent, (int)MIN(wait_ms, ACCESS_TIMEOUT_MS), &ignored) == 0)
+        return agent;
+    guest_client_close(agent);
+    return NULL;
+}
+
+// Brings "cpus" or "memory" online in the guest, and retries until `deadline_ns` while part of
+// `size` is missing. The host sends the script because 0.4.0's agent doesn't run it automatically.
+// Returns how much is missing, or -1 if the guest didn't report that.
+static int64_t live_resize_bring_online(struct live_resize *resize, const char *resource,
+                                        uint64_t size, uint64_t deadline_ns)
+{
+    struct guest_client *agent = resize->has_agent ? live_resize_open_agent(resize) : NULL;
+    resize->has_agent = agent;
+    if (!agent)
+        return -1;
+    char text[24];
+    snprintf(text, sizeof(text), "%" PRIu64, size);
+    const struct guest_variable variables[] = {{"RESOURCE", resource}, {"SIZE", text}, {0}};
+    struct retry retry = {.deadline_ns = MAX(deadline_ns, clock_monotonic_ns()),
+                          .pause_ns = ONLINE_PAUSE_MS * NSEC_PER_MSEC};
+    guest_client_limit(agent, -1, retry.deadline_ns + ACCESS_TIMEOUT_MS * NSEC_PER_MSEC);
+    struct guest_script_result result;
+    int64_t missing = -1;
+    while (!guest_script_query(agent, live_resize_script, variables, &result, &(struct error){0}) &&
+           !result.status) {
+        const uint64_t claimed = strtoull(result.output, NULL, 10);
+        missing = (int64_t)MIN(claimed, size);
+        if (!missing || !retry_pause(&retry))
+            break;
+    }
+    guest_client_close(agent);
+    return missing;
+}
+
+void live_resize_prepare_guest(struct live_resize *resize)
+{
+    if (resize->memory.target > resize->memory.previous)
+        live_resize_bring_online(resize, "memory", 0, 0);
 }
 
 // ---- the request ----
@@ -277,29 +362,40 @@ static int live_resize_await_memory(const struct live_resize *resize,
     return r;
 }
 
-static json_t *live_resize_describe(const struct size_change *change, uint64_t goal,
-                                    uint64_t actual)
+// Returns the outcome for one resource, of which the machine has provided `actual`. Whatever the
+// guest agent can't bring online by `deadline_ns` doesn't count.
+static json_t *live_resize_confirm(struct live_resize *resize, const struct size_change *change,
+                                   uint64_t actual, uint64_t deadline_ns)
 {
     if (!change->wanted)
         return NULL;
-    return json_pack("{s:I, s:I, s:I, s:b, s:s*}", "wanted", (json_int_t)change->wanted, "previous",
-                     (json_int_t)change->previous, "actual", (json_int_t)actual, "reached",
-                     actual == (goal ?: change->wanted), "deferred",
-                     change->deferred.code ? change->deferred.message : NULL);
+    const char *resource = change == &resize->memory ? "memory" : "cpus";
+    // Repeating the current size brings online what an older agent missed after a reboot.
+    const bool asks = !change->deferred.code && MIN(actual, change->wanted) >= change->previous;
+    const int64_t missing =
+        asks ? live_resize_bring_online(resize, resource, actual, deadline_ns) : 0;
+    if (missing > 0)
+        actual -= (uint64_t)missing;
+    return json_pack("{s:I, s:I, s:I, s:b, s:s*, s:o*}", "wanted", (json_int_t)change->wanted,
+                     "previous", (json_int_t)change->previous, "actual", (json_int_t)actual,
+                     "reached", actual == change->wanted, "deferred",
+                     change->deferred.code ? change->deferred.message : NULL, "unconfirmed",
+                     missing < 0 && actual > change->previous ? json_true() : NULL);
 }
 
-int live_resize_finish(const struct live_resize *resize, struct control_client *machine,
-                       uint64_t timeout_ns, json_t **outcome, struct error *err)
+int live_resize_finish(struct live_resize *resize, struct control_client *machine, json_t **outcome,
+                       struct error *err)
 {
-    struct retry retry = retry_begin(timeout_ns / NSEC_PER_MSEC, FIRST_PAUSE_MS);
+    struct retry retry = retry_begin(resize->timeout_ns / NSEC_PER_MSEC, FIRST_PAUSE_MS);
     retry.longest_pause_ns = LONGEST_PAUSE_MS * NSEC_PER_MSEC;
     uint64_t cpus = 0, memory = 0;
     if (live_resize_await_memory(resize, machine, retry, &memory, err) ||
         live_resize_await(machine, "cpus", &resize->cpus, retry, &cpus, err))
         return -err->code;
-    const uint64_t goal = resize->needs_balloon ? resize->memory.wanted : resize->memory.target;
+    json_t *memory_outcome =
+        live_resize_confirm(resize, &resize->memory, memory, retry.deadline_ns);
     *outcome = json_pack("{s:o*, s:o*}", "cpus",
-                         live_resize_describe(&resize->cpus, resize->cpus.target, cpus), "memory",
-                         live_resize_describe(&resize->memory, goal, memory));
+                         live_resize_confirm(resize, &resize->cpus, cpus, retry.deadline_ns),
+                         "memory", memory_outcome);
     return *outcome ? 0 : error_set(err, ENOMEM, "out of memory");
 }
