@@ -19,6 +19,7 @@
 #include "cluster/worker/cluster_templates.h"
 #include "cluster/worker/cluster_trial.h"
 #include "devices/block/block_image.h"
+#include "devices/block/block_overlay.h"
 #include "host/disks/managed_disks.h"
 #include "host/disks/storage_marker.h"
 #include "host/guest/machine_freeze.h"
@@ -365,14 +366,15 @@ static int snapshot_op_create(struct snapshot_op *op, struct error *err)
     return snapshot_op_save(op, &op->location.home, err);
 }
 
-// Also clears `base` for disks without an overlay map. Such a disk doesn't need its base: it is a
-// reflink copy, or a migration has copied it in full.
+// Also clears `base` for disks that don't exist. An existing image keeps its base even if its map
+// is missing, because reading it as a raw file would silently produce an incomplete copy.
 static int snapshot_op_read_config(const json_t *config_json, struct machine_config *config,
                                    struct error *err)
 {
     int r = machine_config_read(config, config_json, ORIGIN_HOST, err);
     for (unsigned i = 0; i < config->disk_count; i++) {
-        if (snapshot_has_map(&config->disks[i]))
+        if (!config->disks[i].base || access(config->disks[i].path, F_OK) == 0 ||
+            block_overlay_has_map(config->disks[i].path))
             continue;
         free(config->disks[i].base);
         config->disks[i].base = NULL;

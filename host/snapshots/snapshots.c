@@ -168,12 +168,6 @@ static int snapshots_add_file(struct snapshot_copy *copy, const char *path, cons
     return 0;
 }
 
-bool snapshot_has_map(const struct disk_config *disk)
-{
-    char map[PATH_MAX];
-    return disk->base && block_overlay_map_path(disk->path, map) == 0 && access(map, F_OK) == 0;
-}
-
 // Only the map says whether a disk needs its base, because a configuration may also name the base
 // of a reflink copy.
 static int snapshots_add_disk(struct snapshot_copy *copy, struct disk_config *disk,

@@ -49,8 +49,6 @@ struct snapshot_home {
 #define SNAPSHOTS_OF(dir, name)                                                                    \
     (&(const struct snapshot_home){.runtime_dir = (dir), .machine = (name)})
 
-// Whether the disk is an overlay, whose map belongs to it.
-bool snapshot_has_map(const struct disk_config *disk);
 // Whether `text` can name a snapshot. A name with '.' or '/' means a file instead.
 bool snapshot_name_is_valid(const char *text);
 // Whether the machine has the snapshot.
