@@ -53,6 +53,9 @@ static bool replica_driver_receives(const struct agent_driver *driver,
                                     const struct machine_entry *entry)
 {
     const struct owner_record *owner = &entry->owner;
+    const struct preparation *cleanup = &slot->workers[WORKER_TIDIES];
+    if (cleanup->process.pid && cleanup->had_proof) // an earlier replica is still being deleted
+        return false;
     return strcmp(owner->replica.host, driver->host) == 0 &&
            strcmp(owner->holder.host, driver->host) != 0 &&
            strcmp(owner->host, driver->host) != 0 && slot->report.view.process == LOCAL_NONE;

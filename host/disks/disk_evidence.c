@@ -118,7 +118,7 @@ static enum disk_state disk_evidence_find_state(const struct disk_evidence *foun
     if (expected->is_restored || !disk_evidence_is_remembered(record, found->epoch))
         return DISK_STATE_UNKNOWN;
     if (found->copy == DISK_COPY_REPLICA) // no guest has written to it
-        return DISK_STATE_OLD;
+        return found->label.is_only_copy ? DISK_STATE_DIVERGED : DISK_STATE_OLD;
     if (has_label && disk && !uuid_equal(&found->label.uuid, &disk->uuid))
         return DISK_STATE_DETACHED;
     // Without a copy flag, no migration has copied the last writes, however low the epoch is.
@@ -164,7 +164,7 @@ enum disk_state disk_evidence_judge_deleted(const struct disk_evidence *found,
     if (!disk_evidence_names(found, &expected->machine))
         return DISK_STATE_UNKNOWN;
     if (found->copy == DISK_COPY_INCOMPLETE || found->copy == DISK_COPY_REPLICA)
-        return DISK_STATE_INCOMPLETE;
+        return found->label.is_only_copy ? DISK_STATE_DIVERGED : DISK_STATE_INCOMPLETE;
     if (found->copy == DISK_COPY_NONE)
         return is_earlier ? DISK_STATE_DIVERGED : DISK_STATE_CURRENT;
     for (unsigned i = 0; i < record->list.count && is_earlier; i++)

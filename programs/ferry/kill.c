@@ -7,6 +7,7 @@
 #include "host/machines/saved_machine.h"
 #include "host/machines/supervisor.h"
 #include "programs/ferry/cluster/vm.h"
+#include "programs/ferry/cluster/vm_replica.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/kill.h"
@@ -53,6 +54,8 @@ static int kill_in_cluster(const char *name, void *opaque, struct error *err)
     for (size_t i = 0; i < json_array_size(deleted) && !r; i++)
         fprintf(stderr, "warning: %s: killing the machine caused data loss. %s\n", name,
                 json_string_value(json_array_get(deleted, i)) ?: "");
+    if (!r && deleted)
+        vm_replica_suggest_recovery(&o->common, name);
     if (!r)
         output_stopped(name, how, o->common.format);
     return r;

@@ -42,12 +42,14 @@ require "which can be deleted" eval 'await replica_is db current h1 && rm "$work
 truncate -s 8M "$work/ssd1/impostor" && mv "$work/ssd1/impostor" "$work/ssd1/$disk"
 quiet on 3 kill db
 check "a disk that was replaced while it ran isn't replicated" await status_warns "'db'.*disk1 was replaced" 3
+says "or migrated over the replica" 1 "*already exists on the destination*" on 3 migrate db h2 --offline
 invariant "so the replica still has its records" eval 'quiet on 3 start db --from-replica --yes && await found_records db 1'
 require "and becomes the disk again" eval 'await replica_is db current h1 && rm "$work"/ssd1/*.lost-* && swaps h2 h1'
 
+is_only_copy() { [ $(($(od -An -tu1 -j8220 -N1 "$work/ssd2/$disk.epoch") & 2)) = 2 ]; } # a flag in the label
 replace_disk() { # with a copy, because the guest stops if its disks don't match
     quiet on 3 pause db && cp "$work/ssd1/$disk" "$work/ssd1/impostor" && mv "$work/ssd1/impostor" "$work/ssd1/$disk" &&
-        await jq -e '.images[1].only_copy' "$work"/ssd2/.replicas/*/state
+        await is_only_copy
 }
 has_kept_records() { has_lost_disks 2 && ! cmp -s -n 8388608 "$work/ssd2/$disk".lost-*[0-9] /dev/zero; }
 require "the disk is replaced again" replace_disk
@@ -58,8 +60,12 @@ check "which can be deleted" eval 'quiet on 3 disk rm --host h2 "ssd:$(cd "$work
 require "a snapshot's disks are restored" eval 'quiet on 3 restore db first --yes && await replica_is db current h2'
 check "which doesn't count as a replacement" not has_lost_disks 2
 require "the disk is replaced a third time" replace_disk
-require "replication is turned off" eval 'quiet on 3 set db --replica off && await test ! -e "$work/ssd2/$disk"'
+says "stopping the machine points to the replica" 1 "*--from-replica*would lose data*" on 3 stop db
+turns_off() { quiet on 3 set db --replica off && await test ! -e "$work/ssd2/$disk.epoch"; }
+require "replication is turned off" turns_off
 invariant "which keeps the only copy too" has_kept_records
+require "it's turned on and off again" eval 'quiet on 3 set db --replica h2 && await replica_is db current h2 && await is_only_copy && turns_off'
+invariant "which keeps another copy" [ "$(has_lost_disks 2 | wc -l)" = 2 ]
 require "the machine restarts" eval 'quiet on 3 kill db && rm "$work"/ssd2/*.lost-* && quiet on 3 start db'
 require "and is replicated again" eval 'quiet on 3 set db --replica auto && await replica_is db current h2'
 
@@ -119,6 +125,25 @@ invariant "or replace its replica" eval 'quiet on 3 start mail --from-replica --
 quiet on 3 stop mail
 check "its disks can be kept once replication is off" eval 'quiet on 3 set mail --replica off && quiet on 3 vm rm mail --keep-disks --yes --wait'
 
+# ---- a slow deletion, and an overlay that loses its map ----
+yes base | head -c 1M >"$work/ssd1/base.img"
+require "an overlay is replicated" eval 'quiet on 1 vm create thin --wait --kernel "$guest" --append test=idle --memory 32M \
+    --disk ssd:thin.img,base=ssd:base.img --replica h2 && await replica_is thin current h2'
+state=$work/ssd2/.replicas/$(machine_field thin uuid 3)/state
+mv "$state" "$work/state" && mkfifo "$state" # stalls the replica's deletion
+quiet on 3 set thin --replica off
+exec 7>"$state"
+rm "$state" && cp "$work/state" "$state" && quiet on 3 set thin --replica h2
+await eval "replica_is thin current h2 || status_warns \"'thin'.*behind: \" 3"
+invariant "a new replica waits until the old one is deleted" not replica_is thin current h2
+cat "$work/state" >&7 && exec 7>&-
+require "and is then created" await replica_is thin current h2
+rm "$work/ssd1/thin.img.map" && quiet on 3 kill thin
+check "the loss of its map is reported" await status_warns "'thin'.*thin.img.map" 3
+invariant "and doesn't damage the replica" cmp "$work/ssd1/base.img" "$work/ssd2/thin.img"
+check "or produce an incomplete snapshot" not on 3 snapshot thin broken
+quiet on 3 set thin --replica off && quiet on 3 vm rm thin --yes --wait
+
 # ---- UEFI variables ----
 if [ -e /usr/share/OVMF/OVMF_CODE_4M.fd ]; then # the machine stays stopped, so the firmware doesn't run
     create_writer uefi "" --replica h2 && quiet on 3 stop uefi
@@ -129,6 +154,11 @@ if [ -e /usr/share/OVMF/OVMF_CODE_4M.fd ]; then # the machine stays stopped, so 
     check "a file that would block the failover is reported in advance" await status_warns "'uefi'.*'vars' already exists" 3
     rm "$work/ssd2/vars"
     check "without it, the variables are replicated" await cmp "$work/ssd1/vars" "$work/ssd2/.replicas/$(machine_field uefi uuid 3)/variables"
+    await replica_is uefi exact h2
+    mv "$work/ssd1/vars" "$work/vars"
+    rm "$work/ssd2/$(machine_field uefi 'description.disks[0].path[4:]' 3)" && kill -HUP "$(ferryd_pid 2)" # forces an update
+    check "their loss is reported" await status_warns "'uefi'.*variables file 'vars' is missing" 3
+    invariant "instead of being replicated" cmp "$work/vars" "$work/ssd2/.replicas/$(machine_field uefi uuid 3)/variables"
     quiet on 3 vm rm uefi --yes --wait
 fi
 

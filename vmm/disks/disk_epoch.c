@@ -232,6 +232,7 @@ static void disk_epoch_read_label(int fd, struct disk_label *label)
     memcpy(label->uuid.bytes, bytes + UUID_AT, sizeof(label->uuid.bytes));
     label->branch = bytes_get_u32(bytes + BRANCH_AT);
     label->made_by_ferry = bytes_get_u32(bytes + FLAGS_AT) & 1;
+    label->is_only_copy = bytes_get_u32(bytes + FLAGS_AT) & 2;
 }
 
 int disk_epoch_write_label(const char *path, const struct disk_label *label, struct error *err)
@@ -243,7 +244,7 @@ int disk_epoch_write_label(const char *path, const struct disk_label *label, str
     memcpy(bytes, label_magic, MAGIC_SIZE);
     memcpy(bytes + UUID_AT, label->uuid.bytes, sizeof(label->uuid.bytes));
     bytes_put_u32(bytes + BRANCH_AT, label->branch);
-    bytes_put_u32(bytes + FLAGS_AT, label->made_by_ferry);
+    bytes_put_u32(bytes + FLAGS_AT, (label->made_by_ferry ? 1 : 0) | (label->is_only_copy ? 2 : 0));
     bytes_put_u32(bytes + CRC_AT, crc32c(0, bytes, CRC_AT));
     int r = file_range_write(fd, bytes, sizeof(bytes), LABEL_OFFSET);
     if (!r && fsync(fd) != 0)

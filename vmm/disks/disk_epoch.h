@@ -12,8 +12,8 @@
 // image (u64 size, mtime and ctime), and a CRC-32C of the slot up to there.
 //
 // The label at offset 8192 says which disk the image is: "ferryDL1", 16 bytes UUID, u32 branch, u32
-// flags (1: ferry has made the image) and CRC-32C. An old file doesn't have the label and what
-// follows a mark.
+// flags (1: ferry created the image, 2: `is_only_copy`) and CRC-32C. An old file doesn't have the
+// label and what follows a mark.
 //
 // At offset 8704, "ferryFU1" and a u64 epoch say that a machine without a lease has had the image
 // since the slot with that epoch was written.
@@ -75,6 +75,7 @@ struct disk_label {
     // a copy that isn't known to be the newest one starts a branch with a random number.
     uint32_t branch;
     bool made_by_ferry;
+    bool is_only_copy; // a replica whose original file was deleted or replaced
 };
 
 // All that an epoch file says about its image.

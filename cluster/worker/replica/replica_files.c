@@ -154,26 +154,20 @@ static int replica_files_distrust_modified(struct replica_files *replica)
     return has_changed ? replica_files_save_state(replica, json_incref(replica->state)) : 0;
 }
 
-// If the image is a user's own file, keep it as an old copy.
+// Keeps an image that is a disk's only copy, and leaves a user's own file as an old copy.
 static int replica_files_delete_image(const char *path, const struct uuid *machine,
                                       struct error *err)
 {
     const struct disk_facts facts = {.state = DISK_STATE_INCOMPLETE, .made_by_ferry = true};
     struct disk_evidence found;
     disk_epoch_examine(path, &found);
-    return disk_epoch_find_copy(path, machine) == DISK_COPY_REPLICA &&
-                   (found.label.made_by_ferry || access(path, F_OK) != 0)
+    if (disk_epoch_find_copy(path, machine) != DISK_COPY_REPLICA)
+        return 0;
+    if (found.label.is_only_copy)
+        return replica_image_move_aside(path, &found, err);
+    return found.label.made_by_ferry || access(path, F_OK) != 0
                ? pool_delete_volume(path, machine, &facts, err)
                : 0;
-}
-
-// Removes an image of the state, unless it's the only copy of a deleted disk.
-static int replica_files_discard_image(const json_t *image, const struct uuid *machine,
-                                       struct error *err)
-{
-    const char *path = json_field_text(image, "path");
-    return json_field_flag(image, "only_copy") ? replica_image_set_aside(path, machine, err)
-                                               : replica_files_delete_image(path, machine, err);
 }
 
 // ---- the log ----
@@ -301,7 +295,7 @@ int replica_files_apply(struct replica_files *replica, struct error *err)
     json_array_foreach (json_object_get(before, "images"), i, image) {
         const char *path = json_field_text(image, "path");
         if (!r && applies && !json_list_find(json_object_get(state, "images"), "path", path))
-            replica_files_discard_image(image, &replica->config.uuid, NULL);
+            replica_files_delete_image(path, &replica->config.uuid, NULL);
     }
     return replica_files_fail(r, err);
 }
@@ -466,33 +460,19 @@ static int replica_files_check_space(const struct replica_files *replica, struct
     return 0;
 }
 
-// If a disk's file is deleted or replaced while the machine runs, the replica has the only copy of
-// the guest's data. Notes that in the state, and never lets another file overwrite such an image.
-static int replica_files_protect_image(struct replica_files *replica, const json_t *image,
-                                       struct error *err)
+// Keeps an update from destroying what only the replica still has.
+static int replica_files_protect(const struct replica_files *replica, struct error *err)
 {
-    const struct disk_config *disk = &replica->config.disks[json_field_number(image, "index")];
-    json_t *known = json_list_find(json_object_get(replica->state, "images"), "path", disk->path);
-    const uint64_t file_id = json_field_number(image, "file_id");
-    const bool is_gone = !file_id || file_id != json_field_number(known, "file_id"),
-               is_only_copy = json_field_flag(known, "only_copy");
-    if (!known)
-        return 0;
-    // Between two runs, restores and migrations also replace the file.
-    if (file_id && json_field_number(replica->state, "owner_epoch") !=
-                       json_field_number(replica->begun, "owner_epoch"))
-        return is_gone && is_only_copy
-                   ? replica_image_set_aside(disk->path, &replica->config.uuid, err)
-                   : 0;
-    json_object_set_new(known, "only_copy", json_boolean(is_gone));
-    if (is_gone != is_only_copy &&
-        replica_files_fail(replica_files_save_state(replica, json_incref(replica->state)), err))
-        return -err->code;
-    if (is_gone && json_field_flag(replica->begun, "is_stopped"))
-        return error_set(err, ESTALE,
-                         "disk%u was replaced by another file. Start the machine to use that file, "
-                         "or pass --from-replica to use the replica",
-                         disk->number);
+    const char *variables = replica->config.firmware_vars;
+    const json_t *image;
+    size_t i;
+    if (variables && json_field_number(replica->state, "variables_size") &&
+        !json_field_number(replica->begun, "variables_size"))
+        return error_set(err, ENOENT, "the UEFI variables file '%s' is missing. Put it back",
+                         basename(variables));
+    json_array_foreach (json_object_get(replica->begun, "images"), i, image)
+        if (replica_image_protect(replica, image, err))
+            return -err->code;
     return 0;
 }
 
@@ -500,8 +480,6 @@ int replica_files_begin(struct replica_files *replica, json_t *request, json_t *
                         struct error *err)
 {
     uint64_t missing = 0;
-    const json_t *image;
-    size_t n;
     if (!replica_files_is_valid_request(replica, request))
         return error_set(err, EPROTO, "the sender's request is invalid");
     if (replica_files_apply(replica, err) || // drops an unfinished update
@@ -517,11 +495,10 @@ int replica_files_begin(struct replica_files *replica, json_t *request, json_t *
         return error_set(err, EIO, "cannot read '%s/state'. If the file is damaged, delete it",
                          json_field_text(replica->job, "directory"));
     replica->begun = json_incref(request);
+    if (replica_files_protect(replica, err))
+        return -err->code;
     // Opening an image may take over another file, after which the state is stale, too.
     int r = replica_files_drop_stale_state(replica);
-    json_array_foreach (json_object_get(request, "images"), n, image)
-        if (!r && replica_files_protect_image(replica, image, err))
-            return -err->code;
     if (!r && !replica->state)
         r = replica_files_adopt_old_copies(replica);
     if (!r && replica_files_open_update(replica, &missing, err))
@@ -607,15 +584,14 @@ int replica_files_commit(struct replica_files *replica, const json_t *request, j
         return error_set(err, EPROTO, "the sender didn't start an update");
     json_array_foreach (json_object_get(replica->begun, "images"), i, image) {
         const uint64_t index = json_field_number(image, "index");
-        const uint64_t file_id = json_field_number(image, "file_id");
         const char *point =
             json_string_value(json_array_get(json_object_get(request, "points"), i));
         json_array_append_new(
             images,
-            json_pack("{s:I, s:s, s:s, s:I, s:I, s:b, s:s*}", "index", (json_int_t)index, "path",
+            json_pack("{s:I, s:s, s:s, s:I, s:I, s:s*}", "index", (json_int_t)index, "path",
                       replica->config.disks[index].path, "uuid", json_field_text(image, "uuid"),
                       "size", (json_int_t)replica->files[index].size, "file_id",
-                      (json_int_t)file_id, "only_copy", !file_id, "point", point));
+                      (json_int_t)json_field_number(image, "file_id"), "point", point));
     }
     json_auto_t *state = json_from_fields((struct json_field[]){
         {"images", json_array_size(images) == i ? json_incref(images) : NULL},
@@ -761,7 +737,7 @@ int replica_files_remove(const char *directory, const struct uuid *machine, cons
     size_t i;
     int r = 0;
     json_array_foreach (json_object_get(state, "images"), i, one)
-        r = r ?: replica_files_discard_image(one, machine, err);
+        r = r ?: replica_files_delete_image(json_field_text(one, "path"), machine, err);
     json_array_foreach (paths, i, one)
         r = r ?: replica_files_delete_image(json_string_value(one), machine, err);
     return r ?: disk_files_delete_directory(directory, "state", NULL, err);

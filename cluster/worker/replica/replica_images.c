@@ -118,15 +118,17 @@ json_t *replica_images_find_old_copies(const struct replica_files *replica)
 
 // ---- taking over a path ----
 
+// Uses a later number if a file was already set aside in this epoch.
 static void replica_image_lost_path(const char *path, uint64_t epoch, char lost[PATH_MAX])
 {
-    snprintf(lost, PATH_MAX, "%s" POOL_LOST_INFIX "%" PRIu64, path, epoch);
+    do
+        snprintf(lost, PATH_MAX, "%s" POOL_LOST_INFIX "%" PRIu64, path, epoch++);
+    while (disk_epoch_exists(lost));
 }
 
-// Renames a file whose data exists nowhere else. The epoch file moves last, so an interrupted
-// rename is retried.
-static int replica_image_move_aside(const char *path, const struct disk_evidence *evidence,
-                                    struct error *err)
+// The epoch file moves last, so an interrupted rename is retried.
+int replica_image_move_aside(const char *path, const struct disk_evidence *evidence,
+                             struct error *err)
 {
     static const char *const suffixes[] = {"", ".map", ".epoch"};
     char lost[PATH_MAX];
@@ -145,14 +147,35 @@ static int replica_image_move_aside(const char *path, const struct disk_evidence
     return r;
 }
 
-int replica_image_set_aside(const char *path, const struct uuid *machine, struct error *err)
+int replica_image_protect(const struct replica_files *replica, const json_t *image,
+                          struct error *err)
 {
-    struct disk_evidence found;
-    auto_close int lock = -1;
-    if (managed_disk_examine_locked(path, &lock, &found, err))
+    struct found_image found;
+    replica_image_examine(replica, image, &found);
+    const char *path = found.disk->path;
+    if (!found.is_own || found.evidence.copy != DISK_COPY_REPLICA)
+        return 0;
+    const json_t *known = json_list_find(json_object_get(replica->state, "images"), "path", path);
+    const uint64_t file_id = json_field_number(image, "file_id");
+    const bool is_gone = !file_id || file_id != json_field_number(known, "file_id");
+    const bool is_same_run = known && json_field_number(replica->state, "owner_epoch") ==
+                                          json_field_number(replica->begun, "owner_epoch");
+    struct disk_label label = found.evidence.label;
+    const bool is_stopped = json_field_flag(replica->begun, "is_stopped");
+    const bool is_new_file = is_gone && file_id && !is_same_run;
+    if (is_new_file && !label.is_only_copy) // restores and migrations also replace the file
+        return 0;
+    if (is_new_file && !is_stopped)
+        return replica_image_move_aside(path, &found.evidence, err);
+    label.is_only_copy = is_gone;
+    if (is_gone != found.evidence.label.is_only_copy && disk_epoch_write_label(path, &label, err))
         return -err->code;
-    const bool is_replica = found.copy == DISK_COPY_REPLICA && uuid_equal(&found.machine, machine);
-    return is_replica ? replica_image_move_aside(path, &found, err) : 0;
+    if (is_gone && is_stopped)
+        return error_set(err, ESTALE,
+                         "disk%u was replaced by another file. Start the machine to use that file, "
+                         "or pass --from-replica to use the replica",
+                         found.disk->number);
+    return 0;
 }
 
 int replica_image_retire(const char *path, const struct uuid *machine, const json_t *failover,
@@ -230,8 +253,9 @@ static int replica_image_take_over(const struct replica_files *replica, const js
         return -err->code;
     replica_image_examine(replica, image, &found);
     replica_image_lost_path(path, found.evidence.epoch, lost);
-    const bool is_spare = found.state == DISK_STATE_OLD || found.state == DISK_STATE_INCOMPLETE ||
-                          found.evidence.copy == DISK_COPY_REPLICA;
+    const bool is_spare =
+        found.state == DISK_STATE_OLD || found.state == DISK_STATE_INCOMPLETE ||
+        (found.evidence.copy == DISK_COPY_REPLICA && !found.evidence.label.is_only_copy);
     const bool is_lost = found.is_own && !is_spare && (found.exists || access(lost, F_OK) == 0);
     const struct disk_facts spare = {.state = DISK_STATE_INCOMPLETE, .made_by_ferry = true};
     found.label.made_by_ferry = !found.exists || is_lost || pool_was_made_for(path, machine) ||

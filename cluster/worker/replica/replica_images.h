@@ -20,9 +20,15 @@ int replica_image_open_read_only(const struct replica_files *replica, const char
 // repeated. Returns 0 or -errno with a message.
 int replica_image_promote(const struct replica_files *replica, const json_t *image,
                           struct error *err);
-// Renames the file at `path` to PATH.lost-EPOCH if it's still marked as the machine's replica.
-// Returns 0 or -errno with a message.
-int replica_image_set_aside(const char *path, const struct uuid *machine, struct error *err);
+// If a disk's file is deleted or replaced while the machine runs, the replica has the only copy of
+// the guest's data. Notes that in the label of the image for an entry of the update's "images", and
+// moves such an image aside once the machine uses another file. Returns 0 or -errno with a message.
+int replica_image_protect(const struct replica_files *replica, const json_t *image,
+                          struct error *err);
+// Renames a file whose data exists nowhere else to PATH.lost-EPOCH. Returns 0 or -errno with a
+// message.
+int replica_image_move_aside(const char *path, const struct disk_evidence *evidence,
+                             struct error *err);
 // Does nothing unless the file at `path` was the machine's disk before `failover`, which is from
 // replica_describe_failover() and may be NULL. Marks the file as an old copy if the replica had all
 // of its writes, and otherwise renames it. Returns 0 or -errno with a message.

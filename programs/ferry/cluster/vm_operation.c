@@ -9,6 +9,7 @@
 #include "host/diagnose/measure.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/vm.h"
+#include "programs/ferry/cluster/vm_replica.h"
 #include "programs/ferry/text/output.h"
 #include "programs/ferry/text/status_line.h"
 #include "vmm/config/machine_spec.h"
@@ -307,6 +308,7 @@ int vm_refuse_deleted_disks(const struct common_options *common, const char *nam
     json_auto_t *texts = vm_list_deleted_disks(common, name);
     if (!texts)
         return 0;
+    vm_replica_suggest_recovery(common, name);
     return error_set(err, ESTALE,
                      "refusing to continue because machine '%s' would lose data. %s Save the data "
                      "with `ferry backup %s`, then run: ferry kill %s",

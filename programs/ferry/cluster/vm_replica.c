@@ -21,6 +21,17 @@ json_t *vm_replica_list(const struct common_options *common, const char *name)
     return json_incref(json_object_get(result, "replicas"));
 }
 
+void vm_replica_suggest_recovery(const struct common_options *common, const char *name)
+{
+    json_auto_t *list = vm_replica_list(common, name);
+    const char *host = output_text_of(json_array_get(list, 0), "host");
+    if (*host)
+        fprintf(stderr,
+                "note: the replica on host '%s' has the data as of its last update. To use it once "
+                "the machine has stopped, run: ferry start %s --from-replica\n",
+                host, name);
+}
+
 int vm_replica_confirm_start(const struct common_options *common, const char *name, bool yes,
                              struct error *err)
 {

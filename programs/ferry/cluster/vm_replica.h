@@ -12,3 +12,5 @@ json_t *vm_replica_list(const struct common_options *common, const char *name);
 // is set. Returns 0, or -errno with a message.
 int vm_replica_confirm_start(const struct common_options *common, const char *name, bool yes,
                              struct error *err);
+// If the machine has a replica, prints how to recover a deleted disk from it.
+void vm_replica_suggest_recovery(const struct common_options *common, const char *name);
