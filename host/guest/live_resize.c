@@ -146,9 +146,10 @@ uint64_t live_resize_read_guest_memory(struct control_client *machine)
 // Linux gives up memory even if it then has to kill processes, so a mistyped size could crash it.
 // Defers such a change, based on statistics that the guest has sent since `since_ns`. Replaces
 // *balloon while waiting for them.
-static int live_resize_check_available(struct size_change *memory, struct control_client *machine,
+static int live_resize_check_available(struct live_resize *resize, struct control_client *machine,
                                        json_t **balloon, uint64_t since_ns, struct error *err)
 {
+    struct size_change *memory = &resize->memory;
     const int is_fresh = live_resize_await_statistics(machine, balloon, since_ns, err);
     if (!is_fresh)
         live_resize_defer(memory, "the guest didn't report its available memory in time");
@@ -158,12 +159,20 @@ static int live_resize_check_available(struct size_change *memory, struct contro
     const uint64_t available = json_field_number(statistics, "available_bytes");
     // An unfinished shrink may have made progress since `memory->previous` was read.
     const uint64_t current = json_field_number(*balloon, "current_bytes");
+    // Without an agent, added memory may be offline. The guest's total omits that memory, but also
+    // what the kernel reserved at boot, so allow for a generous reservation.
+    const uint64_t total = json_field_number(statistics, "total_bytes");
+    const uint64_t online = resize->has_agent || !total ? current : MIN(current, total + total / 4);
+    // Unplugging memory also frees the kernel's metadata for it.
+    const uint64_t metadata =
+        memory->target && memory->target < current ? (current - memory->target) / 64 : 0;
     char size[32];
-    if (!json_object_get(statistics, "available_bytes") || memory->wanted + available >= current)
+    if (!json_object_get(statistics, "available_bytes") ||
+        memory->wanted + available + metadata >= online)
         return 0;
     memory->target = 0;
     error_set(&memory->deferred, ENOSPC,
-              "the guest only has %s available, so it would run out of memory",
+              "the guest only has %s available, so it could run out of memory. Try a smaller step",
               units_format_size(available, size, sizeof(size)));
     return 0;
 }
@@ -201,7 +210,7 @@ int live_resize_plan(struct live_resize *resize, struct control_client *machine,
         live_resize_defer_paused(&resize->cpus);
         live_resize_defer_paused(&resize->memory);
     } else if (balloon && live_resize_takes_more(&resize->memory, status, balloon)) {
-        return live_resize_check_available(&resize->memory, machine, &balloon, start_ns, err);
+        return live_resize_check_available(resize, machine, &balloon, start_ns, err);
     }
     return 0;
 }
