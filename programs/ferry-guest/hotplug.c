@@ -17,13 +17,17 @@ extern const char hotplug_script[];
 #define MEMORY_DRIVER "/bus/virtio/drivers/virtio_mem"
 #define CPU_DEVICES   "/devices/system/cpu/cpu"
 
-static void hotplug_run_script(const char *resource)
+void hotplug_exec_script(const char *resource)
 {
-    if (fork() != 0)
-        return;
     setenv("RESOURCE", resource, 1);
     execl("/bin/sh", "sh", "-c", hotplug_script, NULL);
     _exit(1);
+}
+
+static void hotplug_run_script(const char *resource)
+{
+    if (fork() == 0)
+        hotplug_exec_script(resource);
 }
 
 static void hotplug_catch_up(void)

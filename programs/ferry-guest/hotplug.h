@@ -6,3 +6,5 @@
 int hotplug_watch(void);
 // Handles the events that are waiting on that socket, without blocking.
 void hotplug_serve(int events);
+// Replaces this process with online.sh, for which `resource` is $RESOURCE.
+_Noreturn void hotplug_exec_script(const char *resource);

@@ -218,6 +218,8 @@ int main(int argc, char **argv)
     signal(SIGPIPE, SIG_IGN);
     if (argc == 3 && strcmp(argv[1], LOGIN_SESSION_OPTION) == 0)
         return login_session_serve(argv[2]);
+    if (argc == 2 && strcmp(argv[1], "--online-memory") == 0)
+        hotplug_exec_script("memory_at_boot");
     server.owns_kernel = argc == 2;
     if (argc < 2 || *argv[1] == '-' || (argc > 2 && strcmp(argv[2], "--container") != 0)) {
         fprintf(stderr, "usage: ferry-guest LOGIN_USER [--container]\n"

@@ -1,9 +1,10 @@
 #!/bin/sh
 # Brings hot-plugged CPUs and memory online, which Debian 12 and many other distributions don't do themselves. ferry-guest runs
-# this script automatically, and the host sends it during a resize to confirm the result. It uses only shell builtins.
+# this script automatically, and the host sends it during a resize to confirm the result.
+# Except at boot, it uses only shell builtins.
 #
-# $RESOURCE is "cpus" or "memory". The host also passes the expected $SIZE, and the script then prints how many CPUs or
-# bytes are still missing.
+# $RESOURCE is "cpus", "memory" or "memory_at_boot". The host also passes the expected $SIZE, and the script then prints how
+# many CPUs or bytes are still missing.
 exec 2>/dev/null
 [ -n "$SIZE" ] || exec >/dev/null
 read -r command_line </proc/cmdline
@@ -67,6 +68,19 @@ online_memory() {
     contains $system/memory/auto_online_blocks offline && echo online >$system/memory/auto_online_blocks
     bring_online $system/memory/memory[0-9]*
     echo $((offline * 0x$block_size))
+}
+
+# After a reboot, the kernel starts with the boot size again, and the driver then plugs the added memory in the background.
+# It doesn't report when it has finished, so wait until no more blocks appear.
+online_memory_at_boot() {
+    grep -qx 0x0018 /sys/bus/virtio/devices/*/device || exit 0 # virtio-mem's device ID
+    modprobe virtio_mem
+    online_memory
+    seen=
+    until set -- $system/memory/memory[0-9]* && [ $# = "$seen" ]; do
+        seen=$#
+        sleep 0.1
+    done
 }
 
 "online_$RESOURCE"

@@ -28,7 +28,7 @@ enable_unit() { # NAME TEXT
 
 # The unit stays on the disk, so the program also starts if cloud-init is disabled later. Otherwise systemd must wait for
 # this script, which may bring another program or user.
-install_unit() { # LOGIN_USER
+install_units() { # LOGIN_USER
     enable_unit ferry-guest.service "[Unit]
 Description=ferry guest agent
 DefaultDependencies=no
@@ -42,6 +42,17 @@ RestartSec=1
 KillMode=process
 OOMPolicy=continue
 TasksMax=infinity"
+    # The agent starts too late for settings and services that rely on memory that was added before a reboot.
+    enable_unit ferry-memory.service "[Unit]
+Description=Bring hot-plugged memory online
+DefaultDependencies=no
+ConditionVirtualization=!container
+ConditionPathExists=$program
+Before=systemd-sysctl.service sysinit.target
+[Service]
+Type=oneshot
+TimeoutStartSec=1min
+ExecStart=-$program --online-memory"
 }
 
 # In a boot without cloud-init, these units apply the identity in a copy's seed and mount the shared folders.
@@ -78,7 +89,7 @@ start() { # LOGIN_USER
         mount_shares
         return 1
     elif [ -d /run/systemd/system ]; then
-        install_unit "$1"
+        install_units "$1"
         install_fallback_units "$1"
         # With manual_cache_clean, cloud-init ignores a copy's seed, so ferry-identity.service installs the keys later.
         if [ -e /run/ferry-seed-applied ]; then mount_shares; else mount_before_identity; fi

@@ -54,9 +54,11 @@ echo "# resident on the host: $grown MiB, then $(resident_mib) MiB"
 step "and the host has its memory back" eval '[ "$grown" -gt 640 ] && [ "$(resident_mib)" -lt 560 ]'
 step "the snapshot is restored" ferry restore web big --yes
 step "with its size, memory and clock" eval 'sees 4 1900 2048 && verifies 640 4'
+step "it reserves more huge pages than its boot size" guest 'echo vm.nr_hugepages=300 >/etc/sysctl.d/huge.conf'
 step "the guest reboots" ferry exec -d web -- sh -c 'sleep 3; sync; systemctl reboot --force --force'
 step "its agent starts again" await agent_runs
 step "and brings everything online by itself" await sees 4 1900 2048
+step "early enough for the huge pages" guest 'grep -x 300 /proc/sys/vm/nr_hugepages; echo 0 >/proc/sys/vm/nr_hugepages'
 step "the checker uses it" eval 'start_checker && verifies 640 4 && verifies 64 4'
 step "the machine shrinks again" eval 'resizes 1 512M && sees 1 400 512 && verifies 64 1'
 step "and the host has its memory back" [ "$(resident_mib)" -lt 560 ]
