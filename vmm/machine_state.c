@@ -1,5 +1,4 @@
 #include "vmm/machine_state.h"
-#include "devices/pvpanic.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -9,6 +8,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/log.h"
+#include "devices/pvpanic.h"
 #include "vmm/cpu/nested.h"
 #include "vmm/machine_agent.h"
 #include "vmm/machine_clock.h"

@@ -162,7 +162,9 @@ static int live_resize_check_available(struct live_resize *resize, struct contro
     // Without an agent, added memory may be offline. The guest's total omits that memory, but also
     // what the kernel reserved at boot, so allow for a generous reservation.
     const uint64_t total = json_field_number(statistics, "total_bytes");
-    const uint64_t online = resize->has_agent || !total ? current : MIN(current, total + total / 4);
+    const uint64_t online = resize->has_agent || !total || !memory->target
+                                ? current
+                                : MIN(current, MAX(memory->target, total + total / 4));
     // Unplugging memory also frees the kernel's metadata for it.
     const uint64_t metadata =
         memory->target && memory->target < current ? (current - memory->target) / 64 : 0;

@@ -60,7 +60,7 @@ int live_resize_request(struct control_client *machine, uint64_t cpus, uint64_t 
 //   CHANGE = {"wanted": N, "previous": N, "actual": N, "reached": BOOL, "deferred"?: REASON,
 //             "unconfirmed"?: true}
 //
-// Growth is "unconfirmed" if there was no guest agent to bring it online.
+// Growth is "unconfirmed" if no guest agent reported how much of it is online.
 int live_resize_finish(struct live_resize *resize, struct control_client *machine, json_t **outcome,
                        struct error *err);
 

@@ -47,11 +47,12 @@ invariant "so the replica still has its records" eval 'quiet on 3 start db --fro
 require "and becomes the disk again" eval 'await replica_is db current h1 && rm "$work"/ssd1/*.lost-* && swaps h2 h1'
 
 is_only_copy() { [ $(($(od -An -tu1 -j8220 -N1 "$work/ssd2/$disk.epoch") & 2)) = 2 ]; } # a flag in the label
-replace_disk() { # with a copy, because the guest stops if its disks don't match
-    quiet on 3 pause db && cp "$work/ssd1/$disk" "$work/ssd1/impostor" && mv "$work/ssd1/impostor" "$work/ssd1/$disk" &&
-        await is_only_copy
+replace_disk() { # with a marked copy, because the guest stops if its disks don't match
+    quiet on 3 pause db && await cmp "$work/ssd1/$disk" "$work/ssd2/$disk" && cp "$work/ssd1/$disk" "$work/original" &&
+        cp "$work/original" "$work/ssd1/impostor" && mv "$work/ssd1/impostor" "$work/ssd1/$disk" && await is_only_copy &&
+        date +%N | dd of="$work/ssd1/$disk" bs=1 seek=8388000 conv=notrunc status=none
 }
-has_kept_records() { has_lost_disks 2 && ! cmp -s -n 8388608 "$work/ssd2/$disk".lost-*[0-9] /dev/zero; }
+has_kept_records() { cmp "$work/original" "$work/ssd2/$disk".lost-*[0-9]; }
 require "the disk is replaced again" replace_disk
 require "the machine restarts with the new file" eval 'quiet on 3 kill db && quiet on 3 start db && await replica_is db current h2'
 invariant "which doesn't overwrite the only copy of the old one" has_kept_records
@@ -59,10 +60,13 @@ check "the status reports that copy" await status_warns "'h2'.*ferry disk rm --h
 check "which can be deleted" eval 'quiet on 3 disk rm --host h2 "ssd:$(cd "$work/ssd2" && ls "$disk".lost-*[0-9])" && ! has_lost_disks 2'
 require "a snapshot's disks are restored" eval 'quiet on 3 restore db first --yes && await replica_is db current h2'
 check "which doesn't count as a replacement" not has_lost_disks 2
+mv "$work/ssd1/testguest.elf" "$work/kernel" # which doesn't stop the updates
 require "the disk is replaced a third time" replace_disk
+mv "$work/kernel" "$work/ssd1/testguest.elf"
+invariant "the replica can't be turned off while it may be the only copy" not on 3 set db --replica off
 says "stopping the machine points to the replica" 1 "*--from-replica*would lose data*" on 3 stop db
-turns_off() { quiet on 3 set db --replica off && await test ! -e "$work/ssd2/$disk.epoch"; }
-require "replication is turned off" turns_off
+turns_off() { quiet on 3 cluster api vm.rules name=db replica=off && await test ! -e "$work/ssd2/$disk.epoch"; }
+require "the API turns replication off" turns_off
 invariant "which keeps the only copy too" has_kept_records
 require "it's turned on and off again" eval 'quiet on 3 set db --replica h2 && await replica_is db current h2 && await is_only_copy && turns_off'
 invariant "which keeps another copy" [ "$(has_lost_disks 2 | wc -l)" = 2 ]
@@ -131,8 +135,9 @@ require "an overlay is replicated" eval 'quiet on 1 vm create thin --wait --kern
     --disk ssd:thin.img,base=ssd:base.img --replica h2 && await replica_is thin current h2'
 state=$work/ssd2/.replicas/$(machine_field thin uuid 3)/state
 mv "$state" "$work/state" && mkfifo "$state" # stalls the replica's deletion
+exec 7<>"$state"
 quiet on 3 set thin --replica off
-exec 7>"$state"
+require "a deletion stalls" await eval 'ip netns pids "$net-2" | xargs -I PID ls -l /proc/PID/fd 2>/dev/null | grep "$state"'
 rm "$state" && cp "$work/state" "$state" && quiet on 3 set thin --replica h2
 await eval "replica_is thin current h2 || status_warns \"'thin'.*behind: \" 3"
 invariant "a new replica waits until the old one is deleted" not replica_is thin current h2
@@ -141,7 +146,7 @@ require "and is then created" await replica_is thin current h2
 rm "$work/ssd1/thin.img.map" && quiet on 3 kill thin
 check "the loss of its map is reported" await status_warns "'thin'.*thin.img.map" 3
 invariant "and doesn't damage the replica" cmp "$work/ssd1/base.img" "$work/ssd2/thin.img"
-check "or produce an incomplete snapshot" not on 3 snapshot thin broken
+says "or produce an incomplete snapshot" 1 "*thin.img.map*" on 3 snapshot thin broken
 quiet on 3 set thin --replica off && quiet on 3 vm rm thin --yes --wait
 
 # ---- UEFI variables ----
@@ -157,8 +162,8 @@ if [ -e /usr/share/OVMF/OVMF_CODE_4M.fd ]; then # the machine stays stopped, so 
     await replica_is uefi exact h2
     mv "$work/ssd1/vars" "$work/vars"
     rm "$work/ssd2/$(machine_field uefi 'description.disks[0].path[4:]' 3)" && kill -HUP "$(ferryd_pid 2)" # forces an update
-    check "their loss is reported" await status_warns "'uefi'.*variables file 'vars' is missing" 3
-    invariant "instead of being replicated" cmp "$work/vars" "$work/ssd2/.replicas/$(machine_field uefi uuid 3)/variables"
+    require "they're deleted before another update" await eval 'replica_matches uefi && replica_is uefi exact h2'
+    invariant "which keeps the replica's copy" cmp "$work/vars" "$work/ssd2/.replicas/$(machine_field uefi uuid 3)/variables"
     quiet on 3 vm rm uefi --yes --wait
 fi
 

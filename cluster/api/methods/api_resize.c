@@ -16,7 +16,7 @@ enum { AGENT_MS = 10000, POLL_MS = 50 };
 static int api_resize_connect(void *opaque, struct control_client **proxy)
 {
     struct api_call *call = opaque;
-    const int r = reach_control(call, proxy);
+    const int r = api_is_stopping(call->api) ? -ECANCELED : reach_control(call, proxy);
     call->err = (struct error){0}; // a resize doesn't require the guest agent
     return r;
 }

@@ -431,10 +431,12 @@ static int replica_files_open_update(struct replica_files *replica, uint64_t *mi
                                   .is_direct = true};
         *missing |= UINT64_C(1) << (REPLICA_FIRST_FILE + i);
     }
-    replica->files[REPLICA_VARIABLES] =
-        (struct replica_file){.fd = replica_files_open_own(replica, "variables"),
-                              .size = json_field_number(replica->begun, "variables_size")};
-    return replica_files_fail(MIN(replica->files[REPLICA_VARIABLES].fd, 0), err);
+    const int variables = replica_files_open_own(replica, "variables");
+    uint64_t size = json_field_number(replica->begun, "variables_size");
+    if (!size && replica->config.firmware_vars && variables >= 0) // the holder's file was deleted
+        size = (uint64_t)lseek(variables, 0, SEEK_END);
+    replica->files[REPLICA_VARIABLES] = (struct replica_file){.fd = variables, .size = size};
+    return replica_files_fail(MIN(variables, 0), err);
 }
 
 // A first copy that can't be completed would only take the space that the pool's machines need.
@@ -460,20 +462,15 @@ static int replica_files_check_space(const struct replica_files *replica, struct
     return 0;
 }
 
-// Keeps an update from destroying what only the replica still has.
+// Continues after an error, so that every image is flagged.
 static int replica_files_protect(const struct replica_files *replica, struct error *err)
 {
-    const char *variables = replica->config.firmware_vars;
     const json_t *image;
     size_t i;
-    if (variables && json_field_number(replica->state, "variables_size") &&
-        !json_field_number(replica->begun, "variables_size"))
-        return error_set(err, ENOENT, "the UEFI variables file '%s' is missing. Put it back",
-                         basename(variables));
+    int r = 0;
     json_array_foreach (json_object_get(replica->begun, "images"), i, image)
-        if (replica_image_protect(replica, image, err))
-            return -err->code;
-    return 0;
+        r = replica_image_protect(replica, image, err) ?: r;
+    return r;
 }
 
 int replica_files_begin(struct replica_files *replica, json_t *request, json_t **reply,

@@ -35,10 +35,10 @@ int replica_files_open(struct replica_files *replica, const json_t *job, struct 
 // Starts an update. The request is {images, files, variables_size, owner_epoch, is_stopped}.
 // `images` has {index, size, stored, file_id, uuid, branch} for each disk, where `stored` is the
 // bytes of data for a first copy, and `file_id` identifies the sender's file, or is 0 if that file
-// was deleted. `files` has {size, digest} for each read-only file. Takes over old copies of the
-// disks, and sets aside any file whose data exists nowhere else. Writes nothing if the replica is
-// already set up. *reply returns {state, missing}: the state, if any, and a bit for each `file`
-// that has no contents yet.
+// was deleted. `files` has {size, digest} for each read-only file, or null if it was deleted. Takes
+// over old copies of the disks, and sets aside any file whose data exists nowhere else. Writes
+// nothing if the replica is already set up. *reply returns {state, missing}: the state, if any, and
+// a bit for each `file` that has no contents yet.
 int replica_files_begin(struct replica_files *replica, json_t *request, json_t **reply,
                         struct error *err);
 // Stores a REPLICA_DATA or REPLICA_ZERO frame.

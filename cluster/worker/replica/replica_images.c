@@ -37,6 +37,7 @@ static void replica_image_examine(const struct replica_files *replica, const jso
     *found =
         (struct found_image){.disk = &replica->config.disks[json_field_number(image, "index")],
                              .label = {.branch = (uint32_t)json_field_number(image, "branch")}};
+    found->label.is_only_copy = !json_field_number(image, "file_id");
     uuid_parse(json_field_text(image, "uuid"), &found->label.uuid);
     disk_expectation_from_json(&expected, json_object_get(replica->job, "expected"));
     expected.record.list = (struct recorded_disks){
@@ -315,6 +316,8 @@ int replica_image_open_read_only(const struct replica_files *replica, const char
                                  const json_t *wanted, struct error *err)
 {
     auto_close int existing = path_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY, 0);
+    if (existing >= 0 && json_is_null(wanted))
+        return -ENOENT;
     if (existing >= 0 &&
         (uint64_t)lseek(existing, 0, SEEK_END) == json_field_number(wanted, "size") &&
         replica_files_digest(existing, REPLICA_DIGEST_LENGTH) ==

@@ -21,8 +21,9 @@ int replica_image_open_read_only(const struct replica_files *replica, const char
 int replica_image_promote(const struct replica_files *replica, const json_t *image,
                           struct error *err);
 // If a disk's file is deleted or replaced while the machine runs, the replica has the only copy of
-// the guest's data. Notes that in the label of the image for an entry of the update's "images", and
-// moves such an image aside once the machine uses another file. Returns 0 or -errno with a message.
+// the guest's data. Records this in the image's label, and moves the image aside once the machine
+// uses another file. `image` is an entry of the update's "images". Returns 0 or -errno with a
+// message.
 int replica_image_protect(const struct replica_files *replica, const json_t *image,
                           struct error *err);
 // Renames a file whose data exists nowhere else to PATH.lost-EPOCH. Returns 0 or -errno with a

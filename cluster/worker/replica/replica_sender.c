@@ -280,6 +280,11 @@ static json_t *replica_sender_describe(const struct replica_sender *s, struct er
                               "branch", (json_int_t)disk_identity_state(identity)));
     }
     json_array_foreach (json_object_get(s->job.request, "files"), i, path) {
+        // The replica may have its copy already, so a deleted ISO doesn't stop the updates.
+        if (access(json_string_value(path), F_OK) != 0 && errno == ENOENT) {
+            json_array_append_new(files, json_null());
+            continue;
+        }
         auto_close int fd = replica_sender_open_file(json_string_value(path), err);
         if (fd < 0)
             return NULL;

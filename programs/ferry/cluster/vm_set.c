@@ -300,6 +300,17 @@ static int vm_set_check_disks(const struct vm_change *change, struct error *err)
     return 0;
 }
 
+// Turning a replica off or moving it deletes it, and it may be the only copy of a deleted disk. Its
+// host keeps such a copy, but only if an update has reached it since the deletion.
+static int vm_set_check_replica(struct vm_change *change, struct error *err)
+{
+    const int r = change->machine ? 0 : vm_set_read(change, err);
+    const char *current = json_field_text(json_object_get(change->machine, "replica"), "setting");
+    if (r || !*current || strcmp(current, change->set->placement.replica) == 0)
+        return r;
+    return vm_refuse_deleted_disks(&change->set->common, change->name, err);
+}
+
 // Tries the whole change on a copy first. Disks grow last, because that can't be undone.
 static int vm_set_apply(struct vm_change *change, struct error *err)
 {
@@ -309,6 +320,8 @@ static int vm_set_apply(struct vm_change *change, struct error *err)
     int r = set_options_are_empty(&change->rest) ? 0 : vm_set_edit(change, &trial, err);
     if (!r)
         r = vm_set_check_disks(change, err);
+    if (!r && o->placement.replica)
+        r = vm_set_check_replica(change, err);
     for (unsigned i = 0; i < o->edit_count && !r; i++)
         if (o->edits[i].size)
             r = vm_set_resize(change, &o->edits[i], true, err);

@@ -86,7 +86,7 @@ static void set_report_print_entry(const json_t *entry, const char *name)
                output_text_of(entry, "rounded_to"));
     fflush(stdout);
     if (json_object_get(entry, "reduced_to"))
-        fprintf(stderr, "note: only reduced to %s for now, because %s\n",
+        fprintf(stderr, "note: memory was only reduced to %s for now, because %s\n",
                 output_text_of(entry, "reduced_to"), output_text_of(entry, "reason"));
     else if (json_object_get(entry, "reason"))
         fprintf(stderr, "note: not applied live because %s\n", output_text_of(entry, "reason"));
