@@ -63,7 +63,7 @@ check "which doesn't count as a replacement" not has_lost_disks 2
 mv "$work/ssd1/testguest.elf" "$work/kernel" # which doesn't stop the updates
 require "the disk is replaced a third time" replace_disk
 mv "$work/kernel" "$work/ssd1/testguest.elf"
-invariant "the replica can't be turned off while it may be the only copy" not on 3 set db --replica off
+says "the replica can't be turned off while it may be the only copy" 1 "*would lose data*" on 3 set db --replica off
 says "stopping the machine points to the replica" 1 "*--from-replica*would lose data*" on 3 stop db
 turns_off() { quiet on 3 cluster api vm.rules name=db replica=off && await test ! -e "$work/ssd2/$disk.epoch"; }
 require "the API turns replication off" turns_off

@@ -462,7 +462,7 @@ static int replica_files_check_space(const struct replica_files *replica, struct
     return 0;
 }
 
-// Continues after an error, so that every image is flagged.
+// Flags or sets aside each image that is a disk's only copy, even if an earlier one fails.
 static int replica_files_protect(const struct replica_files *replica, struct error *err)
 {
     const json_t *image;

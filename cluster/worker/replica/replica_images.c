@@ -316,8 +316,11 @@ int replica_image_open_read_only(const struct replica_files *replica, const char
                                  const json_t *wanted, struct error *err)
 {
     auto_close int existing = path_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY, 0);
-    if (existing >= 0 && json_is_null(wanted))
+    if (json_is_null(wanted) && existing >= 0 && replica->state) // an earlier update checked it
         return -ENOENT;
+    if (json_is_null(wanted))
+        return error_set(err, EIO, "'%s' is missing on the machine's host. Put it back",
+                         basename(path));
     if (existing >= 0 &&
         (uint64_t)lseek(existing, 0, SEEK_END) == json_field_number(wanted, "size") &&
         replica_files_digest(existing, REPLICA_DIGEST_LENGTH) ==

@@ -300,8 +300,8 @@ static int vm_set_check_disks(const struct vm_change *change, struct error *err)
     return 0;
 }
 
-// Turning a replica off or moving it deletes it, and it may be the only copy of a deleted disk. Its
-// host keeps such a copy, but only if an update has reached it since the deletion.
+// Turning off or moving a replica deletes its images, which may be the only copy of a deleted disk.
+// The replica's host keeps such a copy, but only if it has received an update since the deletion.
 static int vm_set_check_replica(struct vm_change *change, struct error *err)
 {
     const int r = change->machine ? 0 : vm_set_read(change, err);
