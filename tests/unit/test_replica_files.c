@@ -31,7 +31,8 @@
 #define LOG       DIRECTORY "/log"
 #define STATE     DIRECTORY "/state"
 
-#define IMAGE(index) "{'index': " #index ", 'size': 4, 'uuid': '" DISK "', 'branch': 3}"
+#define IMAGE(index)                                                                               \
+    "{'index': " #index ", 'size': 4, 'file_id': 1, 'uuid': '" DISK "', 'branch': 3}"
 #define FAILOVER(epoch, exact_epoch, time_ms)                                                      \
     "{'epoch': " #epoch ", 'exact_epoch': " #exact_epoch ", 'time_ms': " #time_ms "}"
 #define EXACT_FAILOVER FAILOVER(6, 5, 99999999999999)
@@ -824,6 +825,43 @@ START_TEST(a_disk_that_the_machine_has_used_is_not_promoted_again)
 }
 END_TEST
 
+// ---- the only copy of a disk ----
+
+static void set_file_ids(uint64_t file_id)
+{
+    for (size_t i = 0; i < 2; i++)
+        json_field_set_number(json_array_get(json_object_get(request, "images"), i), "file_id",
+                              file_id);
+}
+
+// Starts the machine again with other files, and checks that both old images are kept.
+static void check_that_both_images_are_kept(void)
+{
+    set_file_ids(2);
+    change(request, "{'owner_epoch': 8, 'is_stopped': false}");
+    ck_assert_int_eq(run_worker(apply_update, LATER_EPOCH), 0);
+    ck_assert(scene_reads(FIRST ".lost-5", "old!") && scene_reads(LOST, "old!"));
+    ck_assert(scene_reads(FIRST, "new!") && scene_reads("@", "new!"));
+}
+
+START_TEST(a_last_update_flags_every_replaced_disk)
+{
+    make_replica();
+    set_file_ids(2);
+    change(request, "{'is_stopped': true}");
+    ck_assert_int_eq(run_worker(begin_update, FIRST_EPOCH), ESTALE);
+    check_that_both_images_are_kept();
+}
+END_TEST
+
+START_TEST(the_first_copy_of_a_deleted_disk_is_flagged)
+{
+    set_file_ids(0);
+    make_replica();
+    check_that_both_images_are_kept();
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("a replica's files");
@@ -854,6 +892,8 @@ int main(void)
     tcase_add_loop_test(tests, only_a_spare_file_becomes_the_replica, 0, COUNT(takeovers));
     tcase_add_test(tests, a_users_symbolic_link_is_not_replaced);
     tcase_add_test(tests, an_interrupted_rename_is_finished);
+    tcase_add_test(tests, a_last_update_flags_every_replaced_disk);
+    tcase_add_test(tests, the_first_copy_of_a_deleted_disk_is_flagged);
     tcase_add_loop_test(tests, only_a_disk_from_before_the_failover_is_retired, 0,
                         COUNT(retirements));
     tcase_add_loop_test(tests, removing_a_replica_only_deletes_its_own_images, 0, COUNT(removals));
