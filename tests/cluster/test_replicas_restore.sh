@@ -51,6 +51,7 @@ power_off 2
 for i in 1 3; do daemons_kill "$i" && mv "$work/data$i" "$work/older$i"; done
 ferryd_start 1
 require "it's restored on the surviving host" await on 1 cluster restore "$work/later"
+require "which rejoins" await hosts_alive 1
 await quiet on 1 cluster declare-dead h2 --yes && quiet on 1 stop files
 quiet on 1 stop twin
 says "a machine that didn't swap can't claim its own disks as a replica" 1 "*on host 'h2', which is down*" \
