@@ -59,6 +59,15 @@ set_movable_ratio() {
     echo $((ratio < 401 ? ratio : 401)) >$policy/auto_movable_ratio
 }
 
+# Enables ferry-memory.service, so that it only delays the boot of a guest that has been resized.
+note_added_memory() {
+    [ -e /etc/ferry-memory-added ] || while read -r line; do
+        case $line in
+        *'(virtio_mem)') echo >/etc/ferry-memory-added ;;
+        esac
+    done </proc/iomem
+}
+
 online_memory() {
     [ -e /sys/bus/virtio/drivers/virtio_mem ] && read -r block_size <$system/memory/block_size_bytes || exit
     case $command_line in
@@ -67,6 +76,7 @@ online_memory() {
     esac
     contains $system/memory/auto_online_blocks offline && echo online >$system/memory/auto_online_blocks
     bring_online $system/memory/memory[0-9]*
+    note_added_memory
     echo $((offline * 0x$block_size))
 }
 

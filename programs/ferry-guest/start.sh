@@ -48,6 +48,7 @@ Description=Bring hot-plugged memory online
 DefaultDependencies=no
 ConditionVirtualization=!container
 ConditionPathExists=$program
+ConditionPathExists=/etc/ferry-memory-added
 Before=systemd-sysctl.service sysinit.target
 [Service]
 Type=oneshot

@@ -41,6 +41,7 @@ step "Debian starts" ferry run "$1" --name web --detach --no-wait --user anna --
 [ -z "${VERBOSE:-}" ] || { ferry logs --follow web | while read -r line; do echo "# $line"; done & }
 step "its agent starts" await agent_runs
 step "so does the checker" eval 'start_checker && verifies 64 1'
+step "its boot won't wait for memory that was never added" guest 'test ! -e /etc/ferry-memory-added'
 step "the machine grows" resizes 4 2G
 step "the guest sees that immediately" sees 4 1900 2048
 step "and uses more than its boot memory" verifies 640 4
