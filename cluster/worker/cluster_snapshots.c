@@ -337,12 +337,15 @@ int snapshot_op_prepare_disks(struct snapshot_op *op, struct error *err)
     return r || !op->location.directory[0] ? r : snapshot_restore_finish(&op->location.home, err);
 }
 
-static int snapshot_op_check_created(const struct machine_config *config, struct error *err)
+static int snapshot_op_check_created(const struct snapshot_op *op, struct error *err)
 {
-    for (unsigned i = 0; i < config->disk_count; i++)
-        if (config->disks[i].size && access(config->disks[i].path, F_OK) != 0 && errno == ENOENT)
+    const uint64_t new_disks = json_field_number(op->request, "new_disks");
+    for (unsigned i = 0; i < op->config.disk_count; i++) {
+        const struct disk_config *disk = &op->config.disks[i];
+        if (new_disks >> i & 1 && disk->size && access(disk->path, F_OK) != 0 && errno == ENOENT)
             return error_set(err, ENOENT, "disk%u hasn't been created yet. Start the machine first",
-                             config->disks[i].number);
+                             disk->number);
+    }
     return 0;
 }
 
@@ -351,7 +354,7 @@ int snapshot_op_save(struct snapshot_op *op, const struct snapshot_home *home, s
     struct snapshot_copy copy;
     int r = snapshot_op_prepare_disks(op, err);
     if (!r)
-        r = snapshot_op_check_created(&op->config, err);
+        r = snapshot_op_check_created(op, err);
     if (r)
         return r;
     r = snapshot_copy_begin(&copy, home, &op->config, op->name, err);

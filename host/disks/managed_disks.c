@@ -2,6 +2,7 @@
 
 #include <fcntl.h>
 #include <inttypes.h>
+#include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
 
@@ -9,6 +10,7 @@
 #include "base/files/confined_path.h"
 #include "devices/block/block_image.h"
 #include "host/disks/disk_files_managed.h"
+#include "host/disks/inventory.h"
 #include "host/disks/lock_helper.h"
 
 #define OR_FORCE ", or stop the machine and use `ferry vm start --force`"
@@ -31,11 +33,49 @@ static enum disk_verdict managed_disk_judge(const struct disk_config *disk,
     return disk_evidence_judge_start(found, expected, slot);
 }
 
-static bool managed_disk_is_empty(const char *path)
+// ---- the file behind a replica ----
+
+static uint64_t managed_disk_file_id(const char *path)
 {
-    struct stat st;
-    return stat(path, &st) == 0 && S_ISREG(st.st_mode) && st.st_size == 0;
+    const struct inventory_file_id id = inventory_read_file_id(path);
+    return id.inode ^ id.born_ns;
 }
+
+static struct disk_binding managed_disk_read_binding(const char *path)
+{
+    char epoch_file[PATH_MAX];
+    snprintf(epoch_file, sizeof(epoch_file), "%s.epoch", path);
+    return (struct disk_binding){.epoch_file = managed_disk_file_id(epoch_file),
+                                 .image = managed_disk_file_id(path),
+                                 .size = disk_stamp_read(path).size};
+}
+
+// A copy of the epoch file can't vouch for a file ID, so a pool may be copied to another drive.
+static int managed_disk_check_binding(const struct disk_config *disk, struct disk_binding bound,
+                                      struct error *err)
+{
+    const struct disk_binding now = managed_disk_read_binding(disk->path);
+    const bool is_replaced = now.epoch_file == bound.epoch_file && now.image != bound.image;
+    if (!bound.image || !now.image || (!is_replaced && now.size >= bound.size))
+        return 0;
+    return error_set(err, ESTALE,
+                     "disk%u was %s by another program. To use its replica, start with "
+                     "--from-replica. To overwrite the replica, stop the machine and start it with "
+                     "--force",
+                     disk->number, is_replaced ? "replaced" : "truncated");
+}
+
+int managed_disk_bind(const struct disk_config *disk, struct error *err)
+{
+    const struct disk_binding now = managed_disk_read_binding(disk->path);
+    struct disk_evidence found;
+    disk_epoch_examine(disk->path, &found);
+    if (now.image == found.binding.image && managed_disk_check_binding(disk, found.binding, err))
+        return -err->code;
+    return disk_epoch_bind(disk->path, now, err);
+}
+
+// ---- before a start ----
 
 // The messages have no paths, because a machine's record keeps only 200 characters of a message.
 int managed_disk_check(const struct disk_config *disk, const struct disk_expectation *expected,
@@ -83,14 +123,9 @@ int managed_disk_check(const struct disk_config *disk, const struct disk_expecta
                          "). Mount the correct file system" OR_FORCE,
                          disk->number, found.epoch, expected->record.epoch);
     case DISK_VERDICT_CONTINUES:
-        // A start would grow the file to its size again, and its zeros would replace a replica.
-        if (is_new || !expected->has_replica || expected->record.is_forced ||
-            !managed_disk_is_empty(disk->path))
-            return 0;
-        return error_set(err, ESTALE,
-                         "disk%u is empty, so another program may have truncated it. Start from "
-                         "the replica with --from-replica" OR_FORCE,
-                         disk->number);
+        return is_new || !expected->has_replica
+                   ? 0
+                   : managed_disk_check_binding(disk, found.binding, err);
     default:
         return 0;
     }
@@ -187,8 +222,11 @@ static int managed_disk_identify(const struct disk_config *disk,
     struct disk_evidence found;
     enum disk_verdict verdict = managed_disk_judge(disk, expected, is_new, &found);
     const bool forks = verdict == DISK_VERDICT_FORKS, has_label = disk_label_is_set(&found.label);
-    if (found.epoch > epoch || (!forks && (verdict != DISK_VERDICT_CONTINUES || has_label)))
+    if (found.epoch > epoch || (!forks && verdict != DISK_VERDICT_CONTINUES))
         return 0;
+    if (!forks && has_label) // a former replica's binding must not constrain a future one
+        return expected->has_replica ? 0
+                                     : disk_epoch_bind(disk->path, (struct disk_binding){0}, err);
     const struct recorded_disk *known =
         has_label || is_new ? NULL : disk_record_find(&expected->record, disk->number);
     struct disk_identity identity =

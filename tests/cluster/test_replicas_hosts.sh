@@ -42,7 +42,7 @@ require "which can be deleted" eval 'await replica_is db current h1 && rm "$work
 truncate -s 8M "$work/ssd1/impostor" && mv "$work/ssd1/impostor" "$work/ssd1/$disk"
 quiet on 3 kill db
 check "a disk that was replaced while it ran isn't replicated" await status_warns "'db'.*disk1 was replaced" 3
-says "or migrated over the replica" 1 "*already exists on the destination*" on 3 migrate db h2 --offline
+says "or migrated over the replica" 1 "*disk1 was replaced*" on 3 migrate db h2 --offline
 invariant "so the replica still has its records" eval 'quiet on 3 start db --from-replica --yes && await found_records db 1'
 require "and becomes the disk again" eval 'await replica_is db current h1 && rm "$work"/ssd1/*.lost-* && swaps h2 h1'
 
@@ -54,12 +54,21 @@ replace_disk() { # with a marked copy, because the guest stops if its disks don'
 }
 has_kept_records() { cmp "$work/original" "$work/ssd2/$disk".lost-*[0-9]; }
 require "the disk is replaced again" replace_disk
-require "the machine restarts with the new file" eval 'quiet on 3 kill db && quiet on 3 start db && await replica_is db current h2'
+check "which the status reports while the machine runs" await status_warns "'db'.*deleted or replaced.*--from-replica" 3
+require "the machine is forced to use the new file" eval 'quiet on 3 kill db && quiet on 3 start db --force && await replica_is db current h2'
 invariant "which doesn't overwrite the only copy of the old one" has_kept_records
 check "the status reports that copy" await status_warns "'h2'.*ferry disk rm --host h2 .*lost-" 3
 check "which can be deleted" eval 'quiet on 3 disk rm --host h2 "ssd:$(cd "$work/ssd2" && ls "$disk".lost-*[0-9])" && ! has_lost_disks 2'
 require "a snapshot's disks are restored" eval 'quiet on 3 restore db first --yes && await replica_is db current h2'
 check "which doesn't count as a replacement" not has_lost_disks 2
+require "the pool is copied to another drive" eval 'is_exact h2 && cp -a "$work/ssd1" "$work/drive" && cp -a --remove-destination "$work/drive/$disk"* "$work/ssd1"'
+check "which doesn't count either" eval 'quiet on 3 start db && await replica_is db current h2 && not has_lost_disks 2'
+require "a stopped machine's disk is replaced" eval 'is_exact h2 && mv "$work/ssd1/$disk" "$work/original" && cp "$work/drive/$disk" "$work/ssd1"'
+says "disk check reports that" 1 "*disk1 was replaced*" on 3 disk check --cluster
+says "it doesn't start" 1 "*disk1 was replaced*--from-replica*--force*" on 3 start db
+quiet on 3 stop db
+invariant "so the replica is unchanged" cmp "$work/original" "$work/ssd2/$disk"
+require "the original file still works" eval 'mv "$work/original" "$work/ssd1/$disk" && quiet on 3 start db && await replica_is db current h2'
 mv "$work/ssd1/testguest.elf" "$work/kernel" # which doesn't stop the updates
 require "the disk is replaced a third time" replace_disk
 mv "$work/kernel" "$work/ssd1/testguest.elf"
@@ -121,9 +130,9 @@ check "or its state" await eval 'test -e "$state" && replica_is mail exact h2'
 quiet on 3 stop db
 says "adopting a machine's own storage mentions its replica" 0 "*replica of 'mail' may be newer*" on 3 cluster adopt-storage h1 ssd
 require "whose machines then run again" eval 'await quiet on 3 start db && await replica_is db current h2'
-truncate -s 0 "$work/ssd1/$(machine_field mail 'description.disks[1].path' | sed 's/^ssd://')"
+truncate -s 1M "$work/ssd1/$(machine_field mail 'description.disks[1].path' | sed 's/^ssd://')"
 on 3 start mail --timeout 5s >/dev/null 2>&1
-check "a truncated disk doesn't start" await eval 'machine_field mail reason | grep "disk1 is empty"'
+check "a truncated disk doesn't start" await eval 'machine_field mail reason | grep "disk1 was truncated"'
 quiet on 3 stop mail
 invariant "or replace its replica" eval 'quiet on 3 start mail --from-replica --yes && runs_on mail h2 && await found_records mail 1'
 quiet on 3 stop mail

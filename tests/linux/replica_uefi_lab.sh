@@ -26,6 +26,9 @@ require "a machine starts its firmware" await quiet on 1 vm create uefi --wait -
 require "and boots" boots_on 1
 require "its guest sets a variable" await shows 'ferry-guest: variable set'
 require "which reaches the replica" await is_replicated
+require "the replica is turned off" eval 'quiet on 3 set uefi --replica off && await not ls "$work"/ssd2/.replicas/*/variables'
+rm "$work/ssd1/vars"
+require "a new one receives the variables, even if their file was deleted" eval 'quiet on 3 set uefi --replica h2 && await is_replicated'
 power_off 1
 require "the machine fails over" await runs_on uefi h2
 require "and boots again" boots_on 2

@@ -31,8 +31,7 @@
 #define LOG       DIRECTORY "/log"
 #define STATE     DIRECTORY "/state"
 
-#define IMAGE(index)                                                                               \
-    "{'index': " #index ", 'size': 4, 'file_id': 1, 'uuid': '" DISK "', 'branch': 3}"
+#define IMAGE(index) "{'index': " #index ", 'size': 4, 'uuid': '" DISK "', 'branch': 3}"
 #define FAILOVER(epoch, exact_epoch, time_ms)                                                      \
     "{'epoch': " #epoch ", 'exact_epoch': " #exact_epoch ", 'time_ms': " #time_ms "}"
 #define EXACT_FAILOVER FAILOVER(6, 5, 99999999999999)
@@ -43,6 +42,7 @@ static struct replica_files replica;
 static struct error err;
 static struct uuid web;
 static json_t *job, *request;
+static uint64_t variables_size;
 static const char *contents; // the four bytes that an update writes to each of its files
 
 static void change(json_t *object, const char *text)
@@ -69,6 +69,7 @@ static void set_up(void)
                     "'expected': {'machine': '" WEB "', 'replica': true, 'record': {'epoch': 8}}}");
     request = scene_parse("{}");
     contents = "old!";
+    variables_size = 0;
     replicate_disks(2);
 }
 
@@ -101,7 +102,7 @@ static int write_update(void)
     int r = begin_update();
     for (uint32_t i = 0; i < REPLICA_FILES_LIMIT && !r; i++) {
         const struct replica_frame frame = {.type = REPLICA_DATA, .file = i, .length = 4};
-        if (replica.files[i].size)
+        if (i == REPLICA_VARIABLES ? variables_size : replica.files[i].size)
             r = replica_files_write(&replica, &frame, (const uint8_t *)contents, &err);
     }
     return r;
@@ -110,6 +111,7 @@ static int write_update(void)
 static int commit(void)
 {
     json_auto_t *moment = scene_parse("{'time_ms': 1000, 'points': ['p', 'q']}"), *reply = NULL;
+    json_field_set_number(moment, "variables_size", variables_size);
     return replica_files_commit(&replica, moment, &reply, &err);
 }
 
@@ -440,7 +442,6 @@ static const struct {
     {.job = "{'copied': 1}"},
     {.request = "{'images': [" IMAGE(0) "]}"},
     {.request = "{'images': [" IMAGE(0) ", " IMAGE(1) ", " IMAGE(1) "]}"},
-    {.request = "{'variables_size': 1000000000}"},
     {"{'copied': 0}", "{'images': []}"},
     {"{'copied': 4}", "{'images': [" IMAGE(2) "]}"},
 };
@@ -672,7 +673,7 @@ static void use_variables(void)
 {
     json_object_del(json_object_get(job, "description"), "kernel");
     change(job, "{'description': {'firmware': 'uefi', 'firmware_vars': '~/pool/vars'}}");
-    json_field_set_number(request, "variables_size", VARIABLES_SIZE);
+    variables_size = VARIABLES_SIZE;
 }
 
 static void put_variables(const char *owner)
@@ -703,11 +704,19 @@ END_TEST
 START_TEST(a_replica_without_variables_leaves_the_file_alone)
 {
     use_variables();
-    change(request, "{'variables_size': 0}");
+    variables_size = 0;
     make_replica();
     put_variables(WEB);
     ck_assert_int_eq(run_worker(promote, FAILOVER_EPOCH), 0);
     ck_assert(scene_reads("pool/vars", "mine"));
+}
+END_TEST
+
+START_TEST(oversized_variables_are_rejected)
+{
+    use_variables();
+    variables_size = 1000000000;
+    ck_assert_int_eq(run_worker(commit_update, FIRST_EPOCH), EPROTO);
 }
 END_TEST
 
@@ -827,38 +836,25 @@ END_TEST
 
 // ---- the only copy of a disk ----
 
-static void set_file_ids(uint64_t file_id)
+static void set_deleted(bool is_deleted)
 {
     for (size_t i = 0; i < 2; i++)
-        json_field_set_number(json_array_get(json_object_get(request, "images"), i), "file_id",
-                              file_id);
+        json_set_change(json_array_get(json_object_get(request, "images"), i), "is_deleted",
+                        is_deleted);
 }
 
-// Starts the machine again with other files, and checks that both old images are kept.
-static void check_that_both_images_are_kept(void)
+// The disks are deleted either before the replica's first update, or after it.
+START_TEST(the_copies_of_deleted_disks_are_kept)
 {
-    set_file_ids(2);
-    change(request, "{'owner_epoch': 8, 'is_stopped': false}");
+    set_deleted(_i);
+    make_replica();
+    set_deleted(true);
+    if (!_i)
+        ck_assert_int_eq(run_worker(begin_update, FIRST_EPOCH), 0);
+    set_deleted(false);
     ck_assert_int_eq(run_worker(apply_update, LATER_EPOCH), 0);
     ck_assert(scene_reads(FIRST ".lost-5", "old!") && scene_reads(LOST, "old!"));
     ck_assert(scene_reads(FIRST, "new!") && scene_reads("@", "new!"));
-}
-
-START_TEST(a_last_update_flags_every_replaced_disk)
-{
-    make_replica();
-    set_file_ids(2);
-    change(request, "{'is_stopped': true}");
-    ck_assert_int_eq(run_worker(begin_update, FIRST_EPOCH), ESTALE);
-    check_that_both_images_are_kept();
-}
-END_TEST
-
-START_TEST(the_first_copy_of_a_deleted_disk_is_flagged)
-{
-    set_file_ids(0);
-    make_replica();
-    check_that_both_images_are_kept();
 }
 END_TEST
 
@@ -892,14 +888,14 @@ int main(void)
     tcase_add_loop_test(tests, only_a_spare_file_becomes_the_replica, 0, COUNT(takeovers));
     tcase_add_test(tests, a_users_symbolic_link_is_not_replaced);
     tcase_add_test(tests, an_interrupted_rename_is_finished);
-    tcase_add_test(tests, a_last_update_flags_every_replaced_disk);
-    tcase_add_test(tests, the_first_copy_of_a_deleted_disk_is_flagged);
+    tcase_add_loop_test(tests, the_copies_of_deleted_disks_are_kept, 0, 2);
     tcase_add_loop_test(tests, only_a_disk_from_before_the_failover_is_retired, 0,
                         COUNT(retirements));
     tcase_add_loop_test(tests, removing_a_replica_only_deletes_its_own_images, 0, COUNT(removals));
     tcase_add_loop_test(tests, a_read_only_file_is_never_replaced, 0, COUNT(read_only_files));
     tcase_add_loop_test(tests, a_failover_only_replaces_the_machines_own_variables, 0, 2);
     tcase_add_test(tests, a_replica_without_variables_leaves_the_file_alone);
+    tcase_add_test(tests, oversized_variables_are_rejected);
     tcase_add_loop_test(tests, old_copies_are_only_adopted_with_their_variables, 0, 2);
     tcase_add_loop_test(tests, a_failover_needs_every_disk_from_the_expected_epoch, 0,
                         COUNT(promotions));

@@ -38,6 +38,8 @@ enum {
     LABEL_OFFSET = SLOTS * SLOT_SIZE,
     BRANCH_AT = 24,
     FLAGS_AT = 28,
+    BINDING_OFFSET = LABEL_OFFSET + RECORD_SIZE,
+    BINDING_SIZE = 24,
     FORCED_OFFSET = LABEL_OFFSET + 512,
     FORCED_SIZE = MAGIC_SIZE + 8,
 };
@@ -235,21 +237,49 @@ static void disk_epoch_read_label(int fd, struct disk_label *label)
     label->is_only_copy = bytes_get_u32(bytes + FLAGS_AT) & 2;
 }
 
-int disk_epoch_write_label(const char *path, const struct disk_label *label, struct error *err)
+static int disk_epoch_write_at(const char *path, const uint8_t *bytes, size_t size, uint64_t offset,
+                               struct error *err)
 {
-    uint8_t bytes[RECORD_SIZE];
     auto_close int fd = disk_epoch_open(-1, path, true, err);
     if (fd < 0)
         return fd;
+    int r = file_range_write(fd, bytes, size, offset);
+    if (!r && fsync(fd) != 0)
+        r = -errno;
+    return r ? error_set_errno(err, -r, "cannot write '%s.epoch'", path) : 0;
+}
+
+int disk_epoch_write_label(const char *path, const struct disk_label *label, struct error *err)
+{
+    uint8_t bytes[RECORD_SIZE + BINDING_SIZE] = {0};
     memcpy(bytes, label_magic, MAGIC_SIZE);
     memcpy(bytes + UUID_AT, label->uuid.bytes, sizeof(label->uuid.bytes));
     bytes_put_u32(bytes + BRANCH_AT, label->branch);
     bytes_put_u32(bytes + FLAGS_AT, (label->made_by_ferry ? 1 : 0) | (label->is_only_copy ? 2 : 0));
     bytes_put_u32(bytes + CRC_AT, crc32c(0, bytes, CRC_AT));
-    int r = file_range_write(fd, bytes, sizeof(bytes), LABEL_OFFSET);
-    if (!r && fsync(fd) != 0)
-        r = -errno;
-    return r ? error_set_errno(err, -r, "cannot write '%s.epoch'", path) : 0;
+    return disk_epoch_write_at(path, bytes, sizeof(bytes), LABEL_OFFSET, err);
+}
+
+static struct disk_binding disk_epoch_read_binding(int fd)
+{
+    uint8_t bytes[BINDING_SIZE];
+    if (file_range_read_all(fd, bytes, sizeof(bytes), BINDING_OFFSET) != 0)
+        return (struct disk_binding){0};
+    return (struct disk_binding){bytes_get_u64(bytes), bytes_get_u64(bytes + 8),
+                                 bytes_get_u64(bytes + 16)};
+}
+
+int disk_epoch_bind(const char *path, struct disk_binding binding, struct error *err)
+{
+    uint8_t bytes[BINDING_SIZE];
+    auto_close int fd = disk_epoch_open_beside(path);
+    const struct disk_binding old = disk_epoch_read_binding(fd);
+    if (memcmp(&old, &binding, sizeof(old)) == 0)
+        return 0;
+    bytes_put_u64(bytes, binding.epoch_file);
+    bytes_put_u64(bytes + 8, binding.image);
+    bytes_put_u64(bytes + 16, binding.size);
+    return disk_epoch_write_at(path, bytes, sizeof(bytes), BINDING_OFFSET, err);
 }
 
 void disk_epoch_examine(const char *path, struct disk_evidence *evidence)
@@ -267,6 +297,7 @@ void disk_epoch_examine(const char *path, struct disk_evidence *evidence)
         return;
     evidence->status = DISK_EVIDENCE_CLAIMED;
     evidence->machine = record.uuid;
+    evidence->binding = disk_epoch_read_binding(fd);
     evidence->copy = disk_epoch_copy_of(record.epoch);
     evidence->epoch = evidence->copy ? record.marked_epoch : record.epoch;
     if (evidence->copy && record.stamp.mtime_ns && (access(path, F_OK) == 0 || errno != ENOENT))

@@ -13,7 +13,7 @@
 //
 // The label at offset 8192 says which disk the image is: "ferryDL1", 16 bytes UUID, u32 branch, u32
 // flags (1: ferry created the image, 2: `is_only_copy`) and CRC-32C. An old file doesn't have the
-// label and what follows a mark.
+// label and what follows a mark. The three u64 of a `struct disk_binding` follow the label.
 //
 // At offset 8704, "ferryFU1" and a u64 epoch say that a machine without a lease has had the image
 // since the slot with that epoch was written.
@@ -78,6 +78,12 @@ struct disk_label {
     bool is_only_copy; // a replica whose original file was deleted or replaced
 };
 
+// Identifies the file that a replica was last updated from. All zero if that isn't known.
+struct disk_binding {
+    uint64_t epoch_file, image; // file IDs. The first one reveals a copy of the whole directory
+    uint64_t size;              // of the image, in bytes
+};
+
 // All that an epoch file says about its image.
 struct disk_evidence {
     enum { DISK_EVIDENCE_UNREADABLE, DISK_EVIDENCE_UNCLAIMED, DISK_EVIDENCE_CLAIMED } status;
@@ -86,12 +92,16 @@ struct disk_evidence {
     uint64_t epoch;          // of the last claim or mark; 0 for an old mark without an epoch
     enum disk_change change; // of the image since its mark
     struct disk_label label;
+    struct disk_binding binding;
 };
 // Reads the epoch file beside the image `path`. A missing or empty one counts as unclaimed.
 void disk_epoch_examine(const char *path, struct disk_evidence *evidence);
-// Writes the label durably, and creates the epoch file if necessary. Returns 0 or -errno with a
-// message.
+// Writes the label durably, clears the binding, and creates the epoch file if necessary. Returns 0
+// or -errno with a message.
 int disk_epoch_write_label(const char *path, const struct disk_label *label, struct error *err);
+// Writes the binding durably, unless the epoch file has it already. Returns 0 or -errno with a
+// message.
+int disk_epoch_bind(const char *path, struct disk_binding binding, struct error *err);
 
 // Returns the error of disk_epoch_claim() if the image is another machine's, or an old or
 // incomplete copy, or if its record is damaged. Otherwise returns 0. Changes nothing.

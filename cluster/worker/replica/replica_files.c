@@ -356,8 +356,7 @@ static bool replica_files_is_valid_request(const struct replica_files *replica,
             return false;
         disks |= UINT64_C(1) << index;
     }
-    return disks && disks == json_field_number(replica->job, "copied") &&
-           json_field_number(request, "variables_size") <= BACKUP_VARIABLES_LIMIT;
+    return disks && disks == json_field_number(replica->job, "copied");
 }
 
 // Takes back images that were promoted for a failover which didn't take place. Only a later epoch
@@ -432,10 +431,8 @@ static int replica_files_open_update(struct replica_files *replica, uint64_t *mi
         *missing |= UINT64_C(1) << (REPLICA_FIRST_FILE + i);
     }
     const int variables = replica_files_open_own(replica, "variables");
-    uint64_t size = json_field_number(replica->begun, "variables_size");
-    if (!size && replica->config.firmware_vars && variables >= 0) // the holder's file was deleted
-        size = (uint64_t)lseek(variables, 0, SEEK_END);
-    replica->files[REPLICA_VARIABLES] = (struct replica_file){.fd = variables, .size = size};
+    replica->files[REPLICA_VARIABLES] =
+        (struct replica_file){.fd = variables, .size = BACKUP_VARIABLES_LIMIT};
     return replica_files_fail(MIN(variables, 0), err);
 }
 
@@ -577,27 +574,28 @@ int replica_files_commit(struct replica_files *replica, const json_t *request, j
     json_auto_t *images = json_array();
     const json_t *image;
     size_t i;
-    if (!replica->begun)
-        return error_set(err, EPROTO, "the sender didn't start an update");
+    uint64_t variables_size = json_field_number(request, "variables_size");
+    if (!replica->begun || variables_size > BACKUP_VARIABLES_LIMIT)
+        return error_set(err, EPROTO, "the sender's request is invalid");
+    if (!variables_size && replica->config.firmware_vars) // keep the copy of a deleted file
+        variables_size = (uint64_t)lseek(replica->files[REPLICA_VARIABLES].fd, 0, SEEK_END);
     json_array_foreach (json_object_get(replica->begun, "images"), i, image) {
         const uint64_t index = json_field_number(image, "index");
         const char *point =
             json_string_value(json_array_get(json_object_get(request, "points"), i));
-        json_array_append_new(
-            images,
-            json_pack("{s:I, s:s, s:s, s:I, s:I, s:s*}", "index", (json_int_t)index, "path",
-                      replica->config.disks[index].path, "uuid", json_field_text(image, "uuid"),
-                      "size", (json_int_t)replica->files[index].size, "file_id",
-                      (json_int_t)json_field_number(image, "file_id"), "point", point));
+        json_array_append_new(images,
+                              json_pack("{s:I, s:s, s:s, s:I, s:s*}", "index", (json_int_t)index,
+                                        "path", replica->config.disks[index].path, "uuid",
+                                        json_field_text(image, "uuid"), "size",
+                                        (json_int_t)replica->files[index].size, "point", point));
     }
-    json_auto_t *state = json_from_fields((struct json_field[]){
-        {"images", json_array_size(images) == i ? json_incref(images) : NULL},
-        {"epoch", json_integer(json_field_number(replica->job, "epoch"))},
-        {"owner_epoch", json_integer(json_field_number(replica->begun, "owner_epoch"))},
-        {"time_ms", json_integer(json_field_number(request, "time_ms"))},
-        {"variables", json_integer(json_field_number(request, "variables"))},
-        {"variables_size", json_integer(replica->files[REPLICA_VARIABLES].size)},
-        {0}});
+    json_auto_t *state = json_from_fields(
+        (struct json_field[]){{"images", json_array_size(images) == i ? json_incref(images) : NULL},
+                              {"epoch", json_integer(json_field_number(replica->job, "epoch"))},
+                              {"time_ms", json_integer(json_field_number(request, "time_ms"))},
+                              {"variables", json_integer(json_field_number(request, "variables"))},
+                              {"variables_size", json_integer(variables_size)},
+                              {0}});
     auto_free char *text = json_dumps(state, JSON_COMPACT);
     int r = text && strlen(text) <= REPLICA_PAYLOAD_LIMIT ? replica_files_sync_direct(replica)
                                                           : -ENOMEM;

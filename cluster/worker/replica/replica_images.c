@@ -37,7 +37,7 @@ static void replica_image_examine(const struct replica_files *replica, const jso
     *found =
         (struct found_image){.disk = &replica->config.disks[json_field_number(image, "index")],
                              .label = {.branch = (uint32_t)json_field_number(image, "branch")}};
-    found->label.is_only_copy = !json_field_number(image, "file_id");
+    found->label.is_only_copy = json_field_flag(image, "is_deleted");
     uuid_parse(json_field_text(image, "uuid"), &found->label.uuid);
     disk_expectation_from_json(&expected, json_object_get(replica->job, "expected"));
     expected.record.list = (struct recorded_disks){
@@ -154,29 +154,14 @@ int replica_image_protect(const struct replica_files *replica, const json_t *ima
     struct found_image found;
     replica_image_examine(replica, image, &found);
     const char *path = found.disk->path;
-    if (!found.is_own || found.evidence.copy != DISK_COPY_REPLICA)
-        return 0;
-    const json_t *known = json_list_find(json_object_get(replica->state, "images"), "path", path);
-    const uint64_t file_id = json_field_number(image, "file_id");
-    const bool is_gone = !file_id || file_id != json_field_number(known, "file_id");
-    const bool is_same_run = known && json_field_number(replica->state, "owner_epoch") ==
-                                          json_field_number(replica->begun, "owner_epoch");
     struct disk_label label = found.evidence.label;
-    const bool is_stopped = json_field_flag(replica->begun, "is_stopped");
-    const bool is_new_file = is_gone && file_id && !is_same_run;
-    if (is_new_file && !label.is_only_copy) // restores and migrations also replace the file
+    if (!found.is_own || found.evidence.copy != DISK_COPY_REPLICA ||
+        label.is_only_copy == found.label.is_only_copy)
         return 0;
-    if (is_new_file && !is_stopped)
+    if (label.is_only_copy) // a deleted file can't return, so the machine is using another one
         return replica_image_move_aside(path, &found.evidence, err);
-    label.is_only_copy = is_gone;
-    if (is_gone != found.evidence.label.is_only_copy && disk_epoch_write_label(path, &label, err))
-        return -err->code;
-    if (is_gone && is_stopped)
-        return error_set(err, ESTALE,
-                         "disk%u was replaced by another file. Start the machine to use that file, "
-                         "or pass --from-replica to use the replica",
-                         found.disk->number);
-    return 0;
+    label.is_only_copy = true;
+    return disk_epoch_write_label(path, &label, err);
 }
 
 int replica_image_retire(const char *path, const struct uuid *machine, const json_t *failover,

@@ -18,7 +18,6 @@
 #include "cluster/worker/replica/replica_job.h"
 #include "cluster/worker/snapshot_op.h"
 #include "host/backups/backup_source.h"
-#include "host/disks/inventory.h"
 #include "host/disks/managed_disks.h"
 #include "host/machines/machine_client.h"
 #include "migrate/disk_fingerprint.h"
@@ -56,6 +55,9 @@ static void replica_sender_report(struct replica_sender *s)
         {"sent_bytes", json_integer(s->link.sent_bytes)},
         {"paused_ns", json_integer(s->paused_ns)},
         {0}});
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
+        if (s->source.disks[i].is_deleted)
+            json_set_change(report, "has_deleted_disk", true);
     if (s->is_whole)
         json_field_set_number(report, "percent",
                               MIN(99, s->source.read_bytes * 100 / (s->source.planned_bytes | 1)));
@@ -246,20 +248,12 @@ static int replica_sender_send_missing_files(struct replica_sender *s, struct er
     return 0;
 }
 
-// Returns the machine's UEFI variables as they are now, or a negative number if it has none.
-static int replica_sender_open_variables(const struct replica_sender *s)
-{
-    const char *path = s->op.config.firmware_vars;
-    return path ? replica_sender_open_file(path, NULL) : -1;
-}
-
 // ---- one update ----
 
 // Returns the request for replica_files_begin(), or NULL with an error.
 static json_t *replica_sender_describe(const struct replica_sender *s, struct error *err)
 {
     json_auto_t *images = json_array(), *files = json_array();
-    auto_close int variables = replica_sender_open_variables(s);
     const json_t *path;
     char uuid[UUID_TEXT_SIZE];
     size_t i;
@@ -270,14 +264,13 @@ static json_t *replica_sender_describe(const struct replica_sender *s, struct er
             continue;
         // Counting is slow, and only a first copy needs the result.
         auto_close int fd = s->state ? -1 : path_open(file, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
-        const struct inventory_file_id id = inventory_read_file_id(file);
-        const uint64_t file_id = s->source.disks[disk].is_deleted ? 0 : id.inode ^ id.born_ns;
-        json_array_append_new(
-            images, json_pack("{s:i, s:I, s:I, s:I, s:s, s:I}", "index", (int)disk, "size",
-                              (json_int_t)s->source.disks[disk].size, "stored",
-                              (json_int_t)(fd < 0 ? 0 : file_range_count_data(fd)), "file_id",
-                              (json_int_t)file_id, "uuid", uuid_format(&identity->uuid, uuid),
-                              "branch", (json_int_t)disk_identity_state(identity)));
+        json_array_append_new(images,
+                              json_pack("{s:i, s:I, s:I, s:b, s:s, s:I}", "index", (int)disk,
+                                        "size", (json_int_t)s->source.disks[disk].size, "stored",
+                                        (json_int_t)(fd < 0 ? 0 : file_range_count_data(fd)),
+                                        "is_deleted", s->source.disks[disk].is_deleted, "uuid",
+                                        uuid_format(&identity->uuid, uuid), "branch",
+                                        (json_int_t)disk_identity_state(identity)));
     }
     json_array_foreach (json_object_get(s->job.request, "files"), i, path) {
         // The replica may have its copy already, so a deleted ISO doesn't stop the updates.
@@ -292,10 +285,7 @@ static json_t *replica_sender_describe(const struct replica_sender *s, struct er
             files, json_pack("{s:I, s:I}", "size", (json_int_t)lseek(fd, 0, SEEK_END), "digest",
                              (json_int_t)replica_files_digest(fd, REPLICA_DIGEST_LENGTH)));
     }
-    return json_pack("{s:O, s:O, s:O, s:b, s:I}", "images", images, "files", files, "owner_epoch",
-                     json_object_get(s->job.request, "owner_epoch"), "is_stopped", !s->op.client,
-                     "variables_size",
-                     (json_int_t)(variables < 0 ? 0 : lseek(variables, 0, SEEK_END)));
+    return json_pack("{s:O, s:O}", "images", images, "files", files);
 }
 
 // Starts an update on the receiver, and learns what the replica has.
@@ -332,6 +322,8 @@ static int replica_sender_plan(struct replica_sender *s, struct error *err)
                            uuid_format(&s->op.config.disks[i].identity.uuid, uuid));
         r = backup_source_plan(&s->source, i, json_string_value(json_object_get(image, "point")),
                                err);
+        if (!r && !s->source.disks[i].is_deleted) // the plan has verified the file
+            r = managed_disk_bind(&s->op.config.disks[i], err);
         s->is_whole |= s->source.disks[i].why_everything != NULL;
     }
     return r;
@@ -345,7 +337,8 @@ static bool replica_sender_has_variables(const struct replica_sender *s, uint32_
 
 static bool replica_sender_is_unchanged(const struct replica_sender *s)
 {
-    auto_close int variables = replica_sender_open_variables(s);
+    const char *path = s->op.config.firmware_vars;
+    auto_close int variables = path ? replica_sender_open_file(path, NULL) : -1;
     return !s->missing && !backup_source_has_changes(&s->source) &&
            json_field_number(s->state, "epoch") == json_field_number(s->job.request, "epoch") &&
            json_array_size(json_object_get(s->state, "images")) ==
@@ -395,18 +388,21 @@ static int replica_sender_copy(struct replica_sender *s, struct error *err)
                          "the guest writes faster than its changes can be sent, or this host's "
                          "pool is nearly full");
     s->paused_ns = MAX(s->paused_ns, s->source.paused_ns);
-    const uint32_t digest = replica_files_digest(s->source.variables_fd, UINT64_MAX);
-    if (!r && s->source.variables_fd >= 0 && !replica_sender_has_variables(s, digest))
-        r = replica_sender_send_file(s, REPLICA_VARIABLES, s->source.variables_fd, err);
+    const int variables = s->source.variables_fd;
+    const uint32_t digest = replica_files_digest(variables, UINT64_MAX);
+    if (!r && variables >= 0 && !replica_sender_has_variables(s, digest))
+        r = replica_sender_send_file(s, REPLICA_VARIABLES, variables, err);
     if (r)
         return r;
     json_t *points = json_array();
     for (unsigned i = 0; i < s->op.config.disk_count; i++)
         if (!s->op.config.disks[i].no_backup)
             json_array_append_new(points, json_string(s->source.disks[i].point));
-    replica_link_queue_json(&s->link, REPLICA_COMMIT,
-                            json_pack("{s:I, s:o, s:I}", "time_ms", (json_int_t)s->moment.time_ms,
-                                      "points", points, "variables", (json_int_t)digest));
+    replica_link_queue_json(
+        &s->link, REPLICA_COMMIT,
+        json_pack("{s:I, s:o, s:I, s:I}", "time_ms", (json_int_t)s->moment.time_ms, "points",
+                  points, "variables", (json_int_t)digest, "variables_size",
+                  (json_int_t)(variables < 0 ? 0 : lseek(variables, 0, SEEK_END))));
     json_auto_t *reply = NULL;
     if (replica_sender_await(s, REPLICA_REPLY, &reply, err))
         return -err->code;
