@@ -206,10 +206,12 @@ void replica_driver_report(struct agent_driver *driver, struct agent_slot *slot)
     if (entry->owner.stage == OWNER_STARTED ||
         !json_object_get(json_object_get(report, "key"), "lease"))
         progress->confirmed_ns = json_field_number(report, "confirmed_ns");
-    if (json_field_flag(report, "has_deleted_disk") && slot->report.view.process == LOCAL_LIVE) {
-        snprintf(slot->report.reason, sizeof(slot->report.reason),
-                 "one of its disk files was deleted or replaced. To recover the disk, run `ferry "
-                 "kill` and then `ferry start --from-replica`");
+    char *reason = slot->report.reason;
+    if (json_field_flag(report, "has_deleted_disk") && slot->report.view.process == LOCAL_LIVE &&
+        (!reason[0] || strstr(reason, MISSING_FILE_REASON))) {
+        snprintf(reason, sizeof(slot->report.reason),
+                 "one of its disk files was deleted or replaced. To recover the disk, pause the "
+                 "machine, wait a few seconds, kill it, and start it with --from-replica");
         slot->report.is_blocked = true;
     }
     // Brief failures are normal, for example until the other host has seen the same records.

@@ -251,6 +251,8 @@ static int snapshot_op_check_disks(const struct snapshot_op *op, struct error *e
     struct disk_expectation expected;
     uint64_t epoch;
     disk_expectation_from_json(&expected, json_object_get(op->request, "expected"));
+    // A running machine still has its original files, even if they were replaced.
+    expected.has_replica &= !json_field_flag(op->request, "runs");
     int r = managed_disks_check(config, &expected, new_disks, err);
     for (unsigned i = 0; i < config->disk_count && !r; i++)
         if (!(new_disks & 1u << i) && managed_disk_is_file(&config->disks[i]))

@@ -184,6 +184,7 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
         if (!source->disks[i].why_omitted)
             r = backup_source_open_disk(&b->disks[i], client, err);
         source->disks[i].size = b->disks[i].reader.size;
+        source->disks[i].image_fd = b->disks[i].files.fds[BLOCK_IN_IMAGE];
     }
     if (!r && client)
         saved_changes_pass(home, client);

@@ -215,6 +215,8 @@ int inventory_check_mounted(const char *root, const char *path, struct error *er
 
 // ---- which file is the disk (inventory_files.c) ----
 
+// Both return all zero for anything but a regular file.
+struct inventory_file_id inventory_file_id_of(int fd);
 struct inventory_file_id inventory_read_file_id(const char *path);
 // Records the mount points of a saved machine's disks. If the machine has snapshots, or a disk has
 // moved, also records that the files which are at the disks' paths now are these disks.

@@ -8,10 +8,9 @@
 #include "base/files/confined_path.h"
 #include "host/disks/inventory.h"
 
-struct inventory_file_id inventory_read_file_id(const char *path)
+struct inventory_file_id inventory_file_id_of(int fd)
 {
     struct statx st;
-    auto_close int fd = path[0] == '/' ? path_open(path, O_PATH | O_CLOEXEC, 0) : -1;
     if (fd < 0 || statx(fd, "", AT_EMPTY_PATH, STATX_TYPE | STATX_INO | STATX_BTIME, &st) != 0 ||
         !S_ISREG(st.stx_mode))
         return (struct inventory_file_id){0};
@@ -20,6 +19,12 @@ struct inventory_file_id inventory_read_file_id(const char *path)
     return (struct inventory_file_id){.inode = st.stx_ino & INT64_MAX,
                                       .born_ns =
                                           st.stx_mask & STATX_BTIME ? born_ns & INT64_MAX : 0};
+}
+
+struct inventory_file_id inventory_read_file_id(const char *path)
+{
+    auto_close int fd = path[0] == '/' ? path_open(path, O_PATH | O_CLOEXEC, 0) : -1;
+    return inventory_file_id_of(fd);
 }
 
 static bool inventory_file_id_equal(struct inventory_file_id a, struct inventory_file_id b)

@@ -35,43 +35,46 @@ static enum disk_verdict managed_disk_judge(const struct disk_config *disk,
 
 // ---- the file behind a replica ----
 
-static uint64_t managed_disk_file_id(const char *path)
+// Compares the open image with the disk's binding. *now returns the image's own binding.
+static int managed_disk_compare_binding(const struct disk_config *disk, int image_fd,
+                                        struct disk_binding *now, struct error *err)
 {
-    const struct inventory_file_id id = inventory_read_file_id(path);
-    return id.inode ^ id.born_ns;
-}
-
-static struct disk_binding managed_disk_read_binding(const char *path)
-{
-    char epoch_file[PATH_MAX];
-    snprintf(epoch_file, sizeof(epoch_file), "%s.epoch", path);
-    return (struct disk_binding){.epoch_file = managed_disk_file_id(epoch_file),
-                                 .image = managed_disk_file_id(path),
-                                 .size = disk_stamp_read(path).size};
-}
-
-// A copy of the epoch file can't vouch for a file ID, so a pool may be copied to another drive.
-static int managed_disk_check_binding(const struct disk_config *disk, struct disk_binding bound,
-                                      struct error *err)
-{
-    const struct disk_binding now = managed_disk_read_binding(disk->path);
-    const bool is_replaced = now.epoch_file == bound.epoch_file && now.image != bound.image;
-    if (!bound.image || !now.image || (!is_replaced && now.size >= bound.size))
+    char path[PATH_MAX];
+    struct stat st = {0};
+    snprintf(path, sizeof(path), "%s.epoch", disk->path);
+    const struct inventory_file_id epoch_file = inventory_read_file_id(path),
+                                   image = inventory_file_id_of(image_fd);
+    const struct disk_binding bound = disk_epoch_read_binding(disk->path);
+    fstat(image_fd, &st);
+    *now = (struct disk_binding){.epoch_file = epoch_file.inode ^ epoch_file.born_ns,
+                                 .image = image.inode ^ image.born_ns,
+                                 .size = (uint64_t)st.st_size};
+    // If the epoch file has changed too, the whole pool was copied.
+    const bool is_replaced = now->epoch_file == bound.epoch_file && now->image != bound.image;
+    if (!now->image || (!is_replaced && now->size && now->size >= bound.size))
         return 0;
     return error_set(err, ESTALE,
-                     "disk%u was %s by another program. To use its replica, start with "
+                     "disk%u was %s by another program. Put the original back, or start with "
                      "--from-replica. To overwrite the replica, stop the machine and start it with "
                      "--force",
                      disk->number, is_replaced ? "replaced" : "truncated");
 }
 
-int managed_disk_bind(const struct disk_config *disk, struct error *err)
+static int managed_disk_check_binding(const struct disk_config *disk, struct error *err)
 {
-    const struct disk_binding now = managed_disk_read_binding(disk->path);
-    struct disk_evidence found;
-    disk_epoch_examine(disk->path, &found);
-    if (now.image == found.binding.image && managed_disk_check_binding(disk, found.binding, err))
-        return -err->code;
+    auto_close int fd = path_open(disk->path, O_PATH | O_CLOEXEC, 0);
+    return managed_disk_compare_binding(disk, fd, &(struct disk_binding){0}, err);
+}
+
+int managed_disk_bind(const struct disk_config *disk, int image_fd, bool is_running,
+                      struct error *err)
+{
+    struct disk_binding now;
+    char holder[80];
+    const int r = managed_disk_compare_binding(disk, image_fd, &now, err);
+    // A file that the machine hasn't locked may have taken the original's path.
+    if (r || (is_running && !block_image_holder(image_fd, false, holder, sizeof(holder))))
+        return r;
     return disk_epoch_bind(disk->path, now, err);
 }
 
@@ -123,9 +126,7 @@ int managed_disk_check(const struct disk_config *disk, const struct disk_expecta
                          "). Mount the correct file system" OR_FORCE,
                          disk->number, found.epoch, expected->record.epoch);
     case DISK_VERDICT_CONTINUES:
-        return is_new || !expected->has_replica
-                   ? 0
-                   : managed_disk_check_binding(disk, found.binding, err);
+        return is_new || !expected->has_replica ? 0 : managed_disk_check_binding(disk, err);
     default:
         return 0;
     }
@@ -224,9 +225,8 @@ static int managed_disk_identify(const struct disk_config *disk,
     const bool forks = verdict == DISK_VERDICT_FORKS, has_label = disk_label_is_set(&found.label);
     if (found.epoch > epoch || (!forks && verdict != DISK_VERDICT_CONTINUES))
         return 0;
-    if (!forks && has_label) // a former replica's binding must not constrain a future one
-        return expected->has_replica ? 0
-                                     : disk_epoch_bind(disk->path, (struct disk_binding){0}, err);
+    if (!forks && has_label) // without a replica, the file may be replaced freely
+        return expected->has_replica ? 0 : disk_epoch_unbind(disk->path, err);
     const struct recorded_disk *known =
         has_label || is_new ? NULL : disk_record_find(&expected->record, disk->number);
     struct disk_identity identity =

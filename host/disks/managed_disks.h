@@ -17,10 +17,11 @@ int managed_disk_check(const struct disk_config *disk, const struct disk_expecta
 int managed_disks_check(const struct machine_config *config,
                         const struct disk_expectation *expected, unsigned new_disks,
                         struct error *err);
-// Records that the file at the disk's path is the one being replicated, so that
-// managed_disk_check() rejects a replacement that would overwrite the replica. The caller must have
-// verified the file. Fails with -ESTALE if it has shrunk. Writes nothing if it's already recorded.
-int managed_disk_bind(const struct disk_config *disk, struct error *err);
+// Records that the disk is being replicated from `image_fd`, so that managed_disk_check() rejects a
+// replacement that would overwrite the replica. Fails with -ESTALE if another or a larger file was
+// recorded before, and writes nothing if this one was.
+int managed_disk_bind(const struct disk_config *disk, int image_fd, bool is_running,
+                      struct error *err);
 // Labels the images that have no identity yet or start a new branch, and puts all identities into
 // `config`. Images that were claimed under a later epoch than `epoch` are left unchanged.
 int managed_disks_identify(struct machine_config *config, const struct disk_expectation *expected,

@@ -238,8 +238,7 @@ static int snapshots_put_in_place(const struct snapshot_home *home, const json_t
         const char *destination = snapshots_destination_of(home, record, file, buffer);
         if (r || !snapshots_name_copy(record, destination, path))
             continue;
-        // The restored file is meant to overwrite any replica.
-        r = disk_epoch_bind(destination, (struct disk_binding){0}, err);
+        r = disk_epoch_unbind(destination, err); // the restored file may overwrite a replica
         if (r)
             break;
         r = disk_files_restore(path, destination, snapshots_keeps_links(home, file, destination),

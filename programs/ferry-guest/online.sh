@@ -59,7 +59,7 @@ set_movable_ratio() {
     echo $((ratio < 401 ? ratio : 401)) >$policy/auto_movable_ratio
 }
 
-# Enables ferry-memory.service, so that it only delays the boot of a guest that has been resized.
+# Creates the file that ferry-memory.service requires, so that guests that were never grown boot without waiting.
 note_added_memory() {
     [ -e /etc/ferry-memory-added ] || while read -r line; do
         case $line in

@@ -55,6 +55,7 @@ replace_disk() { # with a marked copy, because the guest stops if its disks don'
 has_kept_records() { cmp "$work/original" "$work/ssd2/$disk".lost-*[0-9]; }
 require "the disk is replaced again" replace_disk
 check "which the status reports while the machine runs" await status_warns "'db'.*deleted or replaced.*--from-replica" 3
+check "it can still be snapshotted" on 3 snapshot db rescued
 require "the machine is forced to use the new file" eval 'quiet on 3 kill db && quiet on 3 start db --force && await replica_is db current h2'
 invariant "which doesn't overwrite the only copy of the old one" has_kept_records
 check "the status reports that copy" await status_warns "'h2'.*ferry disk rm --host h2 .*lost-" 3
@@ -137,6 +138,17 @@ quiet on 3 stop mail
 invariant "or replace its replica" eval 'quiet on 3 start mail --from-replica --yes && runs_on mail h2 && await found_records mail 1'
 quiet on 3 stop mail
 check "its disks can be kept once replication is off" eval 'quiet on 3 set mail --replica off && quiet on 3 vm rm mail --keep-disks --yes --wait'
+
+# ---- a disk that is replaced while the replica is unreachable ----
+require "a machine is restored while its replica's host hangs" eval 'create_writer log "" --replica h2 && await replica_is log current h2 &&
+    quiet on 3 snapshot log early && kill -STOP "$(listener_pid 2)" && quiet on 3 restore log early --yes'
+disk=$work/ssd1/$(machine_field log 'description.disks[0].path[4:]' 3)
+is_bound() { [ $(($(od -An -tu8 -j8244 -N8 "$disk.epoch"))) = 8388608 ]; } # the binding's size
+require "ferry still records its new file" await is_bound
+cp "$disk" "$work/ssd1/impostor" && mv "$work/ssd1/impostor" "$disk" && quiet on 3 kill log 2>/dev/null
+kill -CONT "$(listener_pid 2)"
+says "and rejects another one" 1 "*disk0 was replaced*" on 3 start log
+quiet on 3 stop log && quiet on 3 vm rm log --yes --wait
 
 # ---- a slow deletion, and an overlay that loses its map ----
 yes base | head -c 1M >"$work/ssd1/base.img"

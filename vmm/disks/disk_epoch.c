@@ -260,9 +260,10 @@ int disk_epoch_write_label(const char *path, const struct disk_label *label, str
     return disk_epoch_write_at(path, bytes, sizeof(bytes), LABEL_OFFSET, err);
 }
 
-static struct disk_binding disk_epoch_read_binding(int fd)
+struct disk_binding disk_epoch_read_binding(const char *path)
 {
     uint8_t bytes[BINDING_SIZE];
+    auto_close int fd = disk_epoch_open_beside(path);
     if (file_range_read_all(fd, bytes, sizeof(bytes), BINDING_OFFSET) != 0)
         return (struct disk_binding){0};
     return (struct disk_binding){bytes_get_u64(bytes), bytes_get_u64(bytes + 8),
@@ -272,8 +273,7 @@ static struct disk_binding disk_epoch_read_binding(int fd)
 int disk_epoch_bind(const char *path, struct disk_binding binding, struct error *err)
 {
     uint8_t bytes[BINDING_SIZE];
-    auto_close int fd = disk_epoch_open_beside(path);
-    const struct disk_binding old = disk_epoch_read_binding(fd);
+    const struct disk_binding old = disk_epoch_read_binding(path);
     if (memcmp(&old, &binding, sizeof(old)) == 0)
         return 0;
     bytes_put_u64(bytes, binding.epoch_file);
@@ -297,7 +297,6 @@ void disk_epoch_examine(const char *path, struct disk_evidence *evidence)
         return;
     evidence->status = DISK_EVIDENCE_CLAIMED;
     evidence->machine = record.uuid;
-    evidence->binding = disk_epoch_read_binding(fd);
     evidence->copy = disk_epoch_copy_of(record.epoch);
     evidence->epoch = evidence->copy ? record.marked_epoch : record.epoch;
     if (evidence->copy && record.stamp.mtime_ns && (access(path, F_OK) == 0 || errno != ENOENT))

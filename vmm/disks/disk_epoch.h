@@ -13,7 +13,8 @@
 //
 // The label at offset 8192 says which disk the image is: "ferryDL1", 16 bytes UUID, u32 branch, u32
 // flags (1: ferry created the image, 2: `is_only_copy`) and CRC-32C. An old file doesn't have the
-// label and what follows a mark. The three u64 of a `struct disk_binding` follow the label.
+// label and what follows a mark. At offset 8228, the members of a `struct disk_binding` follow in
+// order, without a checksum.
 //
 // At offset 8704, "ferryFU1" and a u64 epoch say that a machine without a lease has had the image
 // since the slot with that epoch was written.
@@ -80,7 +81,7 @@ struct disk_label {
 
 // Identifies the file that a replica was last updated from. All zero if that isn't known.
 struct disk_binding {
-    uint64_t epoch_file, image; // file IDs. The first one reveals a copy of the whole directory
+    uint64_t epoch_file, image; // inode number XOR birth time
     uint64_t size;              // of the image, in bytes
 };
 
@@ -92,16 +93,20 @@ struct disk_evidence {
     uint64_t epoch;          // of the last claim or mark; 0 for an old mark without an epoch
     enum disk_change change; // of the image since its mark
     struct disk_label label;
-    struct disk_binding binding;
 };
 // Reads the epoch file beside the image `path`. A missing or empty one counts as unclaimed.
 void disk_epoch_examine(const char *path, struct disk_evidence *evidence);
 // Writes the label durably, clears the binding, and creates the epoch file if necessary. Returns 0
 // or -errno with a message.
 int disk_epoch_write_label(const char *path, const struct disk_label *label, struct error *err);
-// Writes the binding durably, unless the epoch file has it already. Returns 0 or -errno with a
-// message.
+struct disk_binding disk_epoch_read_binding(const char *path);
+// These write or clear the binding durably, unless that changes nothing. They return 0 or -errno
+// with a message.
 int disk_epoch_bind(const char *path, struct disk_binding binding, struct error *err);
+static inline int disk_epoch_unbind(const char *path, struct error *err)
+{
+    return disk_epoch_bind(path, (struct disk_binding){0}, err);
+}
 
 // Returns the error of disk_epoch_claim() if the image is another machine's, or an old or
 // incomplete copy, or if its record is damaged. Otherwise returns 0. Changes nothing.

@@ -259,18 +259,17 @@ static json_t *replica_sender_describe(const struct replica_sender *s, struct er
     size_t i;
     for (unsigned disk = 0; disk < s->op.config.disk_count; disk++) {
         const struct disk_identity *identity = &s->op.config.disks[disk].identity;
-        const char *file = s->op.config.disks[disk].path;
         if (s->op.config.disks[disk].no_backup)
             continue;
         // Counting is slow, and only a first copy needs the result.
-        auto_close int fd = s->state ? -1 : path_open(file, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
-        json_array_append_new(images,
-                              json_pack("{s:i, s:I, s:I, s:b, s:s, s:I}", "index", (int)disk,
-                                        "size", (json_int_t)s->source.disks[disk].size, "stored",
-                                        (json_int_t)(fd < 0 ? 0 : file_range_count_data(fd)),
-                                        "is_deleted", s->source.disks[disk].is_deleted, "uuid",
-                                        uuid_format(&identity->uuid, uuid), "branch",
-                                        (json_int_t)disk_identity_state(identity)));
+        const uint64_t stored =
+            s->state ? 0 : file_range_count_data(s->source.disks[disk].image_fd);
+        json_array_append_new(
+            images, json_pack("{s:i, s:I, s:I, s:b, s:s, s:I}", "index", (int)disk, "size",
+                              (json_int_t)s->source.disks[disk].size, "stored", (json_int_t)stored,
+                              "is_deleted", s->source.disks[disk].is_deleted, "uuid",
+                              uuid_format(&identity->uuid, uuid), "branch",
+                              (json_int_t)disk_identity_state(identity)));
     }
     json_array_foreach (json_object_get(s->job.request, "files"), i, path) {
         // The replica may have its copy already, so a deleted ISO doesn't stop the updates.
@@ -322,8 +321,6 @@ static int replica_sender_plan(struct replica_sender *s, struct error *err)
                            uuid_format(&s->op.config.disks[i].identity.uuid, uuid));
         r = backup_source_plan(&s->source, i, json_string_value(json_object_get(image, "point")),
                                err);
-        if (!r && !s->source.disks[i].is_deleted) // the plan has verified the file
-            r = managed_disk_bind(&s->op.config.disks[i], err);
         s->is_whole |= s->source.disks[i].why_everything != NULL;
     }
     return r;
@@ -443,6 +440,10 @@ static int replica_sender_open(struct replica_sender *s, struct error *err)
         config->disks[i].no_backup = !(json_field_number(job, "copied") >> i & 1);
     r = r ?: backup_source_open(&s->source, &s->op.location.home, config, s->op.client, err);
     s->source.is_for_replica = true;
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        if (!config->disks[i].no_backup)
+            r = managed_disk_bind(&config->disks[i], s->source.disks[i].image_fd, s->op.client,
+                                  err);
     return r;
 }
 
