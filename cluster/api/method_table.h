@@ -389,7 +389,7 @@ const struct api_method_entry api_methods[] = {
      RESULT(OPERATION)},
     {"vm.set", METHOD(api_vm_set), API_OPERATOR, .slow = true,
      .for_tenants = "running lacks_failover resize cpus memory wanted previous actual reached "
-                    "deferred unconfirmed",
+                    "deferred unconfirmed ballooned",
      .verb = "PATCH", .path = "/v1/machines/{name}",
      .summary =
          "Changes a machine's configuration. The caller must also apply `now` to the running "

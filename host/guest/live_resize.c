@@ -405,6 +405,7 @@ int live_resize_finish(struct live_resize *resize, struct control_client *machin
         return -err->code;
     json_t *memory_outcome =
         live_resize_confirm(resize, &resize->memory, memory, retry.deadline_ns);
+    json_set_change(memory_outcome, "ballooned", resize->needs_balloon);
     *outcome = json_pack("{s:o*, s:o*}", "cpus",
                          live_resize_confirm(resize, &resize->cpus, cpus, retry.deadline_ns),
                          "memory", memory_outcome);

@@ -58,9 +58,10 @@ int live_resize_request(struct control_client *machine, uint64_t cpus, uint64_t 
 //
 //   {"cpus"?: CHANGE, "memory"?: CHANGE}
 //   CHANGE = {"wanted": N, "previous": N, "actual": N, "reached": BOOL, "deferred"?: REASON,
-//             "unconfirmed"?: true}
+//             "unconfirmed"?: true, "ballooned"?: true}
 //
-// Growth is "unconfirmed" if no guest agent reported how much of it is online.
+// Growth is "unconfirmed" if no guest agent reported how much of it is online. Memory is
+// "ballooned" if the wanted size is below the boot size.
 int live_resize_finish(struct live_resize *resize, struct control_client *machine, json_t **outcome,
                        struct error *err);
 

@@ -37,6 +37,13 @@ int set_size_plan(const struct set_options *o, struct control_client *machine, b
     resize->timeout_ns = o->timeout_ns;
     if (!resize->cpus.wanted && !resize->memory.wanted)
         return 0;
+    // Only a cluster names machines by their UUID, and it would undo a size that it didn't reserve.
+    if (uuid_parse(resize->name, &(struct uuid){0}) == 0)
+        return error_set(
+            err, EPERM,
+            "cannot resize '%s' without its cluster. Try again with the machine's name "
+            "when ferryd is running and has quorum",
+            resize->name);
     const int r = live_resize_plan(resize, machine, err);
     const bool is_memory = resize->memory.deferred.code;
     const struct size_change *change = is_memory ? &resize->memory : &resize->cpus;
@@ -69,7 +76,10 @@ int set_size_apply(struct control_client *machine, struct live_resize *resize, j
         }
         *err = (struct error){0};
     }
-    return live_resize_finish(resize, machine, outcome, err);
+    const int r = live_resize_finish(resize, machine, outcome, err);
+    return r == -ECONNRESET || r == -EPIPE
+               ? error_set(err, -r, "the machine stopped or migrated before the guest finished")
+               : r;
 }
 
 // Reports one resource, and appends to `shortfall` unless the guest reached the requested size.
@@ -103,8 +113,7 @@ static void set_size_report_one(const struct set_options *o, const struct size_r
         json_object_set_new(entry, "reduced_to", json_string(actual_size));
     const uint64_t saved = json_field_number(change, "wanted");
     if (saved > wanted)
-        json_object_set_new(entry, "rounded_to",
-                            json_string(set_size_format(resource->is_memory, saved, size)));
+        json_object_set_new(entry, "rounded_to", json_sprintf("%" PRIu64 " MiB", saved >> 20));
     if (json_field_flag(change, "unconfirmed"))
         json_object_set_new(entry, "guest_command", json_string(resource->online_command));
 }

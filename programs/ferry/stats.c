@@ -46,7 +46,7 @@ static void print_memory(const json_t *stats)
         units_format_size(output_number_of(memory, "size_bytes"), size, sizeof(size)),
         units_format_size(output_number_of(memory, "process_resident_bytes"), used, sizeof(used)));
     if (balloon)
-        printf(", %s available to the guest",
+        printf(", %s assigned to the guest",
                units_format_size(output_number_of(balloon, "current_bytes"), current,
                                  sizeof(current)));
     putchar('\n');

@@ -44,7 +44,9 @@ check "and frees none of the quota" refuses "vCPU quota" on 1 clone acme/web --d
 check "which a stopped clone doesn't need" quiet on 1 clone acme/web --disks-only --no-start --name spare
 quiet on 1 vm delete acme/spare --wait
 check "the machine migrates with its reservation" eval 'quiet on 1 migrate acme/web h3 && reserves acme/web 3 32'
+web=$(machine_field acme/web uuid)
 ferryd_kill 3
+says "it can't be resized behind the cluster's back" 1 "*without its cluster*" on 3 set "$web" --cpus 4
 ferryd_start 3
 require "the guest complies later" await press acme/web r
 check "and a restarted agent releases the vCPUs" await reserves acme/web 1 32
@@ -149,6 +151,7 @@ require "a guest has a balloon" create soft "balloon size=64M" --file "$work/bal
 shrinks_now() { on 1 set soft --memory 96M 2>&1 | grep -q "effective now"; }
 check "which shrinks it below its boot size" await shrinks_now
 check "but releases nothing" reserves soft 1 128
+says "as the command points out" 0 "*boot size reserved*ferry restart soft*" on 1 set soft --memory 96M
 says "ferry info shows the balloon" 0 "*Balloon:*96 MiB*" on 1 info soft
 says "the guest can't reach a very small size" 1 "*requested 16 MiB*" on 1 set soft --memory 16M --timeout 1s
 epoch=$(machine_field soft epoch)

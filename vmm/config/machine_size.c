@@ -53,7 +53,7 @@ void machine_size_choose(struct machine_config *config, unsigned vcpu_limit)
         growth = MAX(config->max_memory, config->memory) - config->memory;
     if (config->tuning.prealloc) // also set with huge pages
         growth = 0;
-    growth = MIN(growth, MACHINE_MEMORY_LIMIT - config->memory);
+    growth = MIN(roundup(growth, MEMORY_BLOCK_SIZE), MACHINE_MEMORY_LIMIT - config->memory);
     config->boot_size = (struct boot_size){
         .cpus = config->cpus,
         .max_cpus = MAX(config->cpus, MIN(machine_size_max_cpus(config), vcpu_limit)),

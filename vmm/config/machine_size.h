@@ -31,7 +31,7 @@ void machine_size_lower(struct machine_config *config, uint64_t cpus, uint64_t m
 int machine_size_check_maximums(const struct machine_config *config, config_members chosen,
                                 struct error *err);
 // Replaces config->boot_size for a cold start. The maximums are reduced to `vcpu_limit` vCPUs and
-// to whole blocks of memory, but are never below the current size.
+// rounded up to whole blocks of memory, and are never below the current size.
 void machine_size_choose(struct machine_config *config, unsigned vcpu_limit);
 // Checks that the current size can be reached from a boot size that came from a migration or a
 // snapshot. Returns 0, or -EINVAL with a message.

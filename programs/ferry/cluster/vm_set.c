@@ -121,6 +121,12 @@ static int vm_set_save_once(struct vm_change *change, struct error *err)
         return r;
     set_size_report(o, change->name, json_object_get(result, "resize"), SET_NOW, change->report,
                     &change->shortfall);
+    const json_t *memory = json_object_get(json_object_get(result, "resize"), "memory");
+    if (json_field_flag(memory, "ballooned") && json_field_flag(memory, "reached"))
+        fprintf(stderr,
+                "note: the cluster keeps the machine's boot size reserved until you run `ferry "
+                "restart %s`\n",
+                change->name);
     vm_set_report_saved(change, &after);
     return 0;
 }
