@@ -114,7 +114,7 @@ name=web
 require "a cluster has a machine" create disks vm create web --wait
 quiet on 1 snapshot web s
 says "snapshot export names what to use" 1 "*cluster*ferry disk export*" on 1 snapshot export web s "$work/out"
-says "so does restore --name" 1 "*cluster*ferry clone web s --name copy*" on 1 restore web s --name copy
+says "so does restore --name" 1 "*cluster*ferry clone web/s --name copy*" on 1 restore web s --name copy
 says "and commit" 1 "*cluster*ferry disk export*" on 1 commit web image
 says "and disk move" 1 "*cluster*ferry migrate*" on 1 disk move web/disk0 "$work/moved.img"
 quiet on 1 clone web --name later --no-start 2>/dev/null

@@ -86,8 +86,8 @@ static int restore_in_cluster(const struct restore_options *o, const char *machi
     if (o->name)
         return error_set(err, ENOTSUP,
                          "--name isn't supported for cluster machines. Instead, run: ferry clone "
-                         "%s %s --name %s",
-                         machine, snapshot ?: "", o->name);
+                         "%s%s%s --name %s",
+                         machine, snapshot ? "/" : "", snapshot ?: "", o->name);
     if (!o->file && (vm_snapshots_check(common, machine, snapshot, err) ||
                      snapshots_make_sure(machine, snapshot, o->yes, err)))
         return -err->code;
