@@ -70,6 +70,7 @@ static void agent_replica_set_state(struct step *s, struct replica_record *repli
         agent_replica_find_reason(s)[0])
         s->machine->unprotected_until = s->now + s->entry->machine.max_loss_ns / 2;
     replica->state = state;
+    replica->is_new &= !s->local->replica.confirmed_ns;
     replica->max_loss_ns = s->entry->machine.max_loss_ns;
     snprintf(replica->reason, sizeof(replica->reason), "%s",
              state == REPLICA_BEHIND ? agent_replica_find_reason(s) : "");

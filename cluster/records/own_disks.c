@@ -95,13 +95,14 @@ struct disk_expectation own_disks_expect(const struct record_view *view,
     const char *holder = whereabouts_holder(owner);
     if (!holder[0]) // an unfinished first start may have created disks
         holder = owner_last_host(owner);
-    struct disk_expectation expected = {.record = owner->disks,
-                                        .is_restored = owner->restored,
-                                        .has_replica = owner->replica.host[0],
-                                        .is_replica = strcmp(owner->replica.host, host) == 0,
-                                        .is_in_use = owner->stage == OWNER_STARTED &&
-                                                     owner->disks.epoch == owner->epoch &&
-                                                     !record_view_owner_is_over(view, owner)};
+    struct disk_expectation expected = {
+        .record = owner->disks,
+        .is_restored = owner->restored,
+        .has_replica = owner->replica.host[0],
+        .is_bound = owner->replica.host[0] && !owner->replica.is_new,
+        .is_replica = strcmp(owner->replica.host, host) == 0,
+        .is_in_use = owner->stage == OWNER_STARTED && owner->disks.epoch == owner->epoch &&
+                     !record_view_owner_is_over(view, owner)};
     uuid_parse(entry->uuid, &expected.machine);
     memcpy(expected.removed_snapshots, entry->machine.removed_snapshots, REMOVED_SNAPSHOTS_SIZE);
     if (strcmp(holder, host) != 0)

@@ -292,6 +292,7 @@ static const struct field replica_fields[] = {
     FIELD("max_loss_ns", replica_record, max_loss_ns, FIELD_NUMBER, false),
     FIELD("chosen_version", replica_record, chosen_version, FIELD_NUMBER, false),
     FIELD("holder_incarnation", replica_record, holder_incarnation, FIELD_NUMBER, false),
+    FIELD("new", replica_record, is_new, FIELD_BOOL, true),
     FIELD("was_exact", replica_record, was_exact, FIELD_BOOL, false),
     FIELD("reason", replica_record, reason, FIELD_TEXT, false),
     FIELD("failover_epoch", replica_record, failover.epoch, FIELD_NUMBER, false),

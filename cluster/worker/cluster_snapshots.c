@@ -253,7 +253,7 @@ static int snapshot_op_check_disks(const struct snapshot_op *op, struct error *e
     uint64_t epoch;
     disk_expectation_from_json(&expected, json_object_get(op->request, "expected"));
     // A running machine still has its original files, even if they were replaced.
-    expected.has_replica &= !json_field_flag(op->request, "runs");
+    expected.is_bound &= !json_field_flag(op->request, "runs");
     int r = managed_disks_check(config, &expected, new_disks, err);
     for (unsigned i = 0; i < config->disk_count && !r; i++)
         if (!(new_disks & 1u << i) && managed_disk_is_file(&config->disks[i]))
@@ -544,6 +544,8 @@ static int snapshot_op_check_restore(const struct snapshot_op *op, struct error 
     struct snapshot_home home = op->location.home;
     unsigned restored = 0;
     home.config = &next;
+    // A restore discards the disks' contents, so it doesn't matter whether they were replaced.
+    json_object_del(json_object_get(op->request, "expected"), "bound");
     int r = snapshot_op_check_disks(op, err);
     if (!r)
         r = snapshot_op_read_config(json_object_get(op->request, "next"), &next, err);

@@ -7,12 +7,12 @@
 json_t *disk_expectation_to_json(const struct disk_expectation *expected)
 {
     char text[UUID_TEXT_SIZE];
-    return json_pack("{s:s, s:o, s:s, s:b, s:b, s:b, s:b, s:s}", "machine",
+    return json_pack("{s:s, s:o, s:s, s:b, s:b, s:b, s:b, s:b, s:s}", "machine",
                      uuid_format(&expected->machine, text), "record",
                      disk_record_to_json(&expected->record), "holder", expected->holder, "restored",
                      expected->is_restored, "in_use", expected->is_in_use, "replica",
-                     expected->is_replica, "has_replica", expected->has_replica,
-                     "removed_snapshots", expected->removed_snapshots);
+                     expected->is_replica, "has_replica", expected->has_replica, "bound",
+                     expected->is_bound, "removed_snapshots", expected->removed_snapshots);
 }
 
 void disk_expectation_from_json(struct disk_expectation *expected, const json_t *object)
@@ -20,6 +20,7 @@ void disk_expectation_from_json(struct disk_expectation *expected, const json_t 
     *expected = (struct disk_expectation){.is_restored = json_field_flag(object, "restored"),
                                           .is_in_use = json_field_flag(object, "in_use"),
                                           .has_replica = json_field_flag(object, "has_replica"),
+                                          .is_bound = json_field_flag(object, "bound"),
                                           .is_replica = json_field_flag(object, "replica")};
     uuid_parse(json_field_text(object, "machine"), &expected->machine);
     snprintf(expected->holder, sizeof(expected->holder), "%s", json_field_text(object, "holder"));

@@ -18,6 +18,7 @@ struct disk_expectation {
     bool is_in_use;   // a process has claimed the disks and still has them, so they exist
     bool has_replica; // some host keeps a replica of the machine
     bool is_replica;  // this host does
+    bool is_bound;    // the replica has data, so the files must match their bindings (disk_epoch.h)
     char removed_snapshots[REMOVED_SNAPSHOTS_SIZE]; // as in the machine's record
 };
 // Returns a new object, or NULL if out of memory.

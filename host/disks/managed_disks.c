@@ -54,8 +54,8 @@ static int managed_disk_compare_binding(const struct disk_config *disk, int imag
     if (!now->image || (!is_replaced && now->size && now->size >= bound.size))
         return 0;
     return error_set(err, ESTALE,
-                     "disk%u was %s by another program. Put the original back, or start with "
-                     "--from-replica. To overwrite the replica, stop the machine and start it with "
+                     "disk%u was %s by another program. Put the original back, or stop the machine "
+                     "and start it with --from-replica. To overwrite the replica instead, use "
                      "--force",
                      disk->number, is_replaced ? "replaced" : "truncated");
 }
@@ -73,9 +73,11 @@ int managed_disk_bind(const struct disk_config *disk, int image_fd, bool is_runn
     char holder[80];
     const int r = managed_disk_compare_binding(disk, image_fd, &now, err);
     // A file that the machine hasn't locked may have taken the original's path.
-    if (r || (is_running && !block_image_holder(image_fd, false, holder, sizeof(holder))))
-        return r;
-    return disk_epoch_bind(disk->path, now, err);
+    const bool is_original =
+        is_running ? block_image_holder(image_fd, false, holder, sizeof(holder)) : !r;
+    if (r) // the guest may grow a truncated file again, but that doesn't bring its data back
+        now.size = UINT64_MAX;
+    return is_original && disk_epoch_bind(disk->path, now, err) ? -err->code : r;
 }
 
 // ---- before a start ----
@@ -126,7 +128,7 @@ int managed_disk_check(const struct disk_config *disk, const struct disk_expecta
                          "). Mount the correct file system" OR_FORCE,
                          disk->number, found.epoch, expected->record.epoch);
     case DISK_VERDICT_CONTINUES:
-        return is_new || !expected->has_replica ? 0 : managed_disk_check_binding(disk, err);
+        return is_new || !expected->is_bound ? 0 : managed_disk_check_binding(disk, err);
     default:
         return 0;
     }
@@ -223,10 +225,11 @@ static int managed_disk_identify(const struct disk_config *disk,
     struct disk_evidence found;
     enum disk_verdict verdict = managed_disk_judge(disk, expected, is_new, &found);
     const bool forks = verdict == DISK_VERDICT_FORKS, has_label = disk_label_is_set(&found.label);
-    if (found.epoch > epoch || (!forks && verdict != DISK_VERDICT_CONTINUES))
+    // Don't let an earlier replica's binding reject a file that the user has chosen since.
+    if (!expected->is_bound && disk_epoch_unbind(disk->path, err))
+        return -err->code;
+    if (found.epoch > epoch || (!forks && (verdict != DISK_VERDICT_CONTINUES || has_label)))
         return 0;
-    if (!forks && has_label) // without a replica, the file may be replaced freely
-        return expected->has_replica ? 0 : disk_epoch_unbind(disk->path, err);
     const struct recorded_disk *known =
         has_label || is_new ? NULL : disk_record_find(&expected->record, disk->number);
     struct disk_identity identity =

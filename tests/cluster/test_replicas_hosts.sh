@@ -148,6 +148,14 @@ require "ferry still records its new file" await is_bound
 cp "$disk" "$work/ssd1/impostor" && mv "$work/ssd1/impostor" "$disk" && quiet on 3 kill log 2>/dev/null
 kill -CONT "$(listener_pid 2)"
 says "and rejects another one" 1 "*disk0 was replaced*" on 3 start log
+check "but a snapshot can replace that one" eval 'quiet on 3 stop log && quiet on 3 restore log early --yes && await replica_is log current h2'
+require "replication is turned off" eval 'quiet on 3 set log --replica off && await test ! -e "$work/ssd2/${disk##*/}" && quiet on 3 stop log'
+cp "$disk" "$work/ssd1/repaired" && mv "$work/ssd1/repaired" "$disk"
+check "so a new replica accepts another file" eval 'quiet on 3 set log --replica h2 && await replica_is log exact h2 && quiet on 3 start log'
+await replica_is log current h2 && quiet on 3 pause log && truncate -s 1M "$disk"
+check "truncating a running machine's disk stops the updates" await status_warns "'log'.*disk0 was truncated" 3
+truncate -s 8M "$disk" && quiet on 3 kill log
+says "even if the file grows again" 1 "*disk0 was truncated*" on 3 start log
 quiet on 3 stop log && quiet on 3 vm rm log --yes --wait
 
 # ---- a slow deletion, and an overlay that loses its map ----

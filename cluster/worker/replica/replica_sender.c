@@ -37,6 +37,7 @@ struct replica_sender {
     json_t *state; // the replica's, as last seen (replica_files.h); NULL: it's incomplete
     uint64_t confirmed_ns, time_ms, failing_ns, paused_ns, reported_ns; // see replica_sender.h
     struct error problem;
+    bool may_rebind; // the disks' bindings are left over from an earlier replica
     // The current update:
     struct snapshot_op op;
     struct backup_source source;
@@ -427,6 +428,21 @@ static int replica_sender_connect_machine(struct replica_sender *s, struct error
     return 0;
 }
 
+static int replica_sender_bind(struct replica_sender *s, struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < s->op.config.disk_count && !r; i++) {
+        const struct disk_config *disk = &s->op.config.disks[i];
+        if (disk->no_backup)
+            continue;
+        if (s->may_rebind)
+            r = disk_epoch_unbind(disk->path, err);
+        r = r ?: managed_disk_bind(disk, s->source.disks[i].image_fd, s->op.client, err);
+    }
+    s->may_rebind &= r != 0;
+    return r;
+}
+
 static int replica_sender_open(struct replica_sender *s, struct error *err)
 {
     const json_t *job = s->job.request;
@@ -440,11 +456,7 @@ static int replica_sender_open(struct replica_sender *s, struct error *err)
         config->disks[i].no_backup = !(json_field_number(job, "copied") >> i & 1);
     r = r ?: backup_source_open(&s->source, &s->op.location.home, config, s->op.client, err);
     s->source.is_for_replica = true;
-    for (unsigned i = 0; i < config->disk_count && !r; i++)
-        if (!config->disks[i].no_backup)
-            r = managed_disk_bind(&config->disks[i], s->source.disks[i].image_fd, s->op.client,
-                                  err);
-    return r;
+    return r ?: replica_sender_bind(s, err);
 }
 
 static int replica_sender_update(struct replica_sender *s, struct error *err)
@@ -512,6 +524,7 @@ int replica_sender_run(json_t *request, struct error *err)
     // This host may have kept the replica until it became the holder.
     replica_files_remove(json_field_text(job->request, "directory"), &machine, NULL,
                          &(struct error){0});
+    sender.may_rebind = !json_field_flag(json_object_get(job->request, "expected"), "bound");
     const uint64_t interval_ns = json_field_number(job->request, "interval_ns");
     uint64_t retry_ns = 0;
     for (bool is_done = false; replica_job_is_current(job);) {
