@@ -210,11 +210,11 @@ void replica_driver_report(struct agent_driver *driver, struct agent_slot *slot)
     if (json_field_flag(report, "has_deleted_disk") && slot->report.view.process == LOCAL_LIVE &&
         (!reason[0] || strstr(reason, MISSING_FILE_REASON))) {
         snprintf(reason, sizeof(slot->report.reason),
-                 "one of its disk files was deleted or replaced. To recover the disk, %s",
+                 "one of its disk files was deleted or replaced. %s",
                  entry->owner.replica.state == REPLICA_CURRENT && !failing_ns
-                     ? "pause the machine, wait a few seconds, kill it, and start it with "
-                       "--from-replica"
-                     : "run `ferry backup` while the machine is still running");
+                     ? "To recover the disk, pause the machine, wait a few seconds, kill it, and "
+                       "start it with --from-replica"
+                     : "To save its data, run `ferry backup` while the machine is still running");
         slot->report.is_blocked = true;
     }
     // Brief failures are normal, for example until the other host has seen the same records.

@@ -511,14 +511,17 @@ static int snapshot_op_check_size(const struct snapshot_op *op, const struct mac
     if (snapshot_op_read_memory(&op->location.home, op->name, next, &then, state) ||
         !then.boot_size.cpus || (then.cpus <= next->cpus && then.memory <= next->memory))
         return 0;
-    const uint64_t memory = MAX(then.memory, next->memory);
-    const bool is_mib = memory % (1 << 20) == 0;
+    // Don't suggest shrinking the other resource, unless the guest couldn't resume with it.
+    const struct machine_config larger = {.cpus = MAX(then.cpus, next->cpus),
+                                          .memory = MAX(then.memory, next->memory)};
+    const struct machine_config *size = machine_size_fits(&then, &larger) ? &larger : &then;
+    const bool is_mib = size->memory % (1 << 20) == 0;
     return error_refuse(
         err, "wrong-state", EBUSY,
         "snapshot '%s' needs more vCPUs or memory than the machine has. " PHRASE_DISKS_ONLY " to "
         "restore without memory, or first run: ferry set %s --cpus %u --memory %llu%c",
-        op->name, json_field_text(op->request, "full_name"), MAX(then.cpus, next->cpus),
-        (unsigned long long)memory >> (is_mib ? 20 : 10), is_mib ? 'M' : 'K');
+        op->name, json_field_text(op->request, "full_name"), size->cpus,
+        (unsigned long long)size->memory >> (is_mib ? 20 : 10), is_mib ? 'M' : 'K');
 }
 
 // The copies of the snapshot's disks don't exist yet, and the saved state has all devices. So a

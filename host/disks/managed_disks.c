@@ -9,6 +9,7 @@
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "devices/block/block_image.h"
+#include "devices/block/overlay_mark.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/inventory.h"
 #include "host/disks/lock_helper.h"
@@ -35,49 +36,55 @@ static enum disk_verdict managed_disk_judge(const struct disk_config *disk,
 
 // ---- the file behind a replica ----
 
-// Compares the open image with the disk's binding. *now returns the image's own binding.
-static int managed_disk_compare_binding(const struct disk_config *disk, int image_fd,
-                                        struct disk_binding *now, struct error *err)
+static struct disk_binding managed_disk_binding_of(const struct disk_config *disk, int image_fd)
 {
     char path[PATH_MAX];
     struct stat st = {0};
     snprintf(path, sizeof(path), "%s.epoch", disk->path);
     const struct inventory_file_id epoch_file = inventory_read_file_id(path),
                                    image = inventory_file_id_of(image_fd);
-    const struct disk_binding bound = disk_epoch_read_binding(disk->path);
     fstat(image_fd, &st);
-    *now = (struct disk_binding){.epoch_file = epoch_file.inode ^ epoch_file.born_ns,
+    return (struct disk_binding){.epoch_file = epoch_file.inode ^ epoch_file.born_ns,
                                  .image = image.inode ^ image.born_ns,
-                                 .size = (uint64_t)st.st_size};
+                                 .size = overlay_disk_size((uint64_t)st.st_size)};
+}
+
+static int managed_disk_compare_bindings(const struct disk_config *disk, struct disk_binding bound,
+                                         struct disk_binding now, struct error *err)
+{
     // If the epoch file has changed too, the whole pool was copied.
-    const bool is_replaced = now->epoch_file == bound.epoch_file && now->image != bound.image;
-    if (!now->image || (!is_replaced && now->size && now->size >= bound.size))
+    const bool is_replaced = now.epoch_file == bound.epoch_file && now.image != bound.image;
+    if (!now.image || (!is_replaced && now.size && now.size >= bound.size))
         return 0;
     return error_set(err, ESTALE,
                      "disk%u was %s by another program. Put the original back, or stop the machine "
-                     "and start it with --from-replica. To overwrite the replica instead, use "
-                     "--force",
+                     "and run `ferry start --from-replica`. To overwrite the replica, run `ferry "
+                     "start --force`",
                      disk->number, is_replaced ? "replaced" : "truncated");
 }
 
 static int managed_disk_check_binding(const struct disk_config *disk, struct error *err)
 {
     auto_close int fd = path_open(disk->path, O_PATH | O_CLOEXEC, 0);
-    return managed_disk_compare_binding(disk, fd, &(struct disk_binding){0}, err);
+    return managed_disk_compare_bindings(disk, disk_epoch_read_binding(disk->path),
+                                         managed_disk_binding_of(disk, fd), err);
 }
 
 int managed_disk_bind(const struct disk_config *disk, int image_fd, bool is_running,
                       struct error *err)
 {
-    struct disk_binding now;
+    const struct disk_binding bound = disk_epoch_read_binding(disk->path);
+    struct disk_binding now = managed_disk_binding_of(disk, image_fd);
     char holder[80];
-    const int r = managed_disk_compare_binding(disk, image_fd, &now, err);
-    // A file that the machine hasn't locked may have taken the original's path.
-    const bool is_original =
-        is_running ? block_image_holder(image_fd, false, holder, sizeof(holder)) : !r;
-    if (r) // the guest may grow a truncated file again, but that doesn't bring its data back
-        now.size = UINT64_MAX;
-    return is_original && disk_epoch_bind(disk->path, now, err) ? -err->code : r;
+    const int r = managed_disk_compare_bindings(disk, bound, now, err);
+    if (now.image != bound.image) {
+        // A file that the machine hasn't locked may have taken the original's path.
+        if (r || (is_running && !block_image_holder(image_fd, false, holder, sizeof(holder))))
+            return r;
+    } else if (r) { // a guest may grow a truncated file again, which doesn't bring its data back
+        now.size = is_running ? UINT64_MAX : bound.size;
+    }
+    return disk_epoch_bind(disk->path, now, err) ?: r;
 }
 
 // ---- before a start ----

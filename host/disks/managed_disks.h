@@ -18,12 +18,12 @@ int managed_disks_check(const struct machine_config *config,
                         const struct disk_expectation *expected, unsigned new_disks,
                         struct error *err);
 // Records that the disk is being replicated from `image_fd`, so that managed_disk_check() rejects a
-// replacement that would overwrite the replica. Fails with -ESTALE if another or a larger file was
-// recorded before, and writes nothing if this one was.
+// replacement that would overwrite the replica. Fails with -ESTALE if the file was already
+// replaced, truncated or emptied. Only writes if the file's identity or size has changed.
 int managed_disk_bind(const struct disk_config *disk, int image_fd, bool is_running,
                       struct error *err);
 // Labels the images that have no identity yet or start a new branch, and puts all identities into
-// `config`. Images that were claimed under a later epoch than `epoch` are left unchanged.
+// `config`. Images that were claimed under a later epoch than `epoch` keep their labels.
 int managed_disks_identify(struct machine_config *config, const struct disk_expectation *expected,
                            unsigned new_disks, uint64_t epoch, struct error *err);
 // Only reads the identities into `config`.

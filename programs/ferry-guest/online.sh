@@ -61,6 +61,7 @@ set_movable_ratio() {
 
 # Creates the file that ferry-memory.service requires, so that guests that were never grown boot without waiting.
 note_added_memory() {
+    [ -z "$SIZE" ] || echo >/etc/ferry-memory-added # the host also runs this script before it adds memory
     [ -e /etc/ferry-memory-added ] || while read -r line; do
         case $line in
         *'(virtio_mem)') echo >/etc/ferry-memory-added ;;

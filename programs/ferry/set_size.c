@@ -41,8 +41,8 @@ int set_size_plan(const struct set_options *o, struct control_client *machine, b
     if (uuid_parse(resize->name, &(struct uuid){0}) == 0)
         return error_set(
             err, EPERM,
-            "cannot resize '%s' without its cluster. Try again with the machine's name "
-            "when ferryd is running and has quorum",
+            "cannot resize '%s' directly, because it belongs to a cluster. Use the machine's "
+            "name once ferryd is running and has quorum",
             resize->name);
     const int r = live_resize_plan(resize, machine, err);
     const bool is_memory = resize->memory.deferred.code;
@@ -78,7 +78,7 @@ int set_size_apply(struct control_client *machine, struct live_resize *resize, j
     }
     const int r = live_resize_finish(resize, machine, outcome, err);
     return r == -ECONNRESET || r == -EPIPE
-               ? error_set(err, -r, "the machine stopped or migrated before the guest finished")
+               ? error_set(err, -r, "the machine stopped or migrated before it finished resizing")
                : r;
 }
 

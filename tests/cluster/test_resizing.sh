@@ -46,7 +46,7 @@ quiet on 1 vm delete acme/spare --wait
 check "the machine migrates with its reservation" eval 'quiet on 1 migrate acme/web h3 && reserves acme/web 3 32'
 web=$(machine_field acme/web uuid)
 ferryd_kill 3
-says "it can't be resized behind the cluster's back" 1 "*without its cluster*" on 3 set "$web" --cpus 4
+says "it can't be resized behind the cluster's back" 1 "*belongs to a cluster*" on 3 set "$web" --cpus 4
 ferryd_start 3
 require "the guest complies later" await press acme/web r
 check "and a restarted agent releases the vCPUs" await reserves acme/web 1 32

@@ -82,7 +82,7 @@ struct disk_label {
 // Identifies the file that a replica was last updated from. All zero if that isn't known.
 struct disk_binding {
     uint64_t epoch_file, image; // inode number XOR birth time
-    uint64_t size;              // of the image, in bytes
+    uint64_t size;              // in bytes; UINT64_MAX if it was truncated while in use
 };
 
 // All that an epoch file says about its image.

@@ -37,7 +37,6 @@ struct replica_sender {
     json_t *state; // the replica's, as last seen (replica_files.h); NULL: it's incomplete
     uint64_t confirmed_ns, time_ms, failing_ns, paused_ns, reported_ns; // see replica_sender.h
     struct error problem;
-    bool may_rebind; // the disks' bindings are left over from an earlier replica
     // The current update:
     struct snapshot_op op;
     struct backup_source source;
@@ -428,18 +427,20 @@ static int replica_sender_connect_machine(struct replica_sender *s, struct error
     return 0;
 }
 
-static int replica_sender_bind(struct replica_sender *s, struct error *err)
+static int replica_sender_bind(const struct replica_sender *s, struct error *err)
 {
+    // A stopped machine may still have an earlier replica's bindings, which a start would clear.
+    const bool is_stale =
+        !s->op.client && !json_field_flag(json_object_get(s->job.request, "expected"), "bound");
     int r = 0;
     for (unsigned i = 0; i < s->op.config.disk_count && !r; i++) {
         const struct disk_config *disk = &s->op.config.disks[i];
         if (disk->no_backup)
             continue;
-        if (s->may_rebind)
+        if (is_stale)
             r = disk_epoch_unbind(disk->path, err);
         r = r ?: managed_disk_bind(disk, s->source.disks[i].image_fd, s->op.client, err);
     }
-    s->may_rebind &= r != 0;
     return r;
 }
 
@@ -524,7 +525,6 @@ int replica_sender_run(json_t *request, struct error *err)
     // This host may have kept the replica until it became the holder.
     replica_files_remove(json_field_text(job->request, "directory"), &machine, NULL,
                          &(struct error){0});
-    sender.may_rebind = !json_field_flag(json_object_get(job->request, "expected"), "bound");
     const uint64_t interval_ns = json_field_number(job->request, "interval_ns");
     uint64_t retry_ns = 0;
     for (bool is_done = false; replica_job_is_current(job);) {

@@ -352,8 +352,7 @@ static int change_saved_memory(struct libvirt_call *call, struct domain *domain,
     if (call->flags & MAXIMUM) {
         changes.max_memory = saved->max_memory ? size : 0;
     } else if (size < maximum && !saved->resizable) {
-        // Round up so that the old maximum is still reachable in whole blocks.
-        changes.max_memory = size + roundup(maximum - size, MEMORY_BLOCK_SIZE);
+        changes.max_memory = maximum; // otherwise the maximum would drop with the size
     }
     return definition_change(call, domain, &changes, CONFIG_MEMORY | CONFIG_MAX_MEMORY);
 }

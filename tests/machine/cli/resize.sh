@@ -57,7 +57,7 @@ require "a guest has one" eval 'run db memory --max-memory 2G && await info db .
 says "it grows in whole blocks" 0 "db: memory 200 MiB: effective now?db: *rounded up to 288 MiB*" ferry set db --memory 200M
 check "before the command exits" info db '.size.memory.actual == 288 * 1048576'
 check "the rounded size is saved" info db '.pending == []'
-says "exceeding the maximum is deferred" 0 "*next start*maximum of 2.0 GiB*" ferry set db --memory 3G
+says "exceeding the maximum, which was rounded up, is deferred" 0 "*next start*maximum of 2.0 GiB*" ferry set db --memory 3G
 says "going below the boot size needs a balloon" 0 "*next start*reduced to 32 MiB*no balloon driver*32 MiB" ferry set db --memory 24M
 check "but the added memory is unplugged" info db '.memory == 32 * 1048576'
 require "a guest has 16 MiB to spare" run busy "balloon size=16M available=1" --balloon --memory 64M
