@@ -21,8 +21,8 @@ static int check_machine(const struct record_view *view, const struct owner_reco
                          name, owner->host);
     if (!owner->unbounded)
         return error_set(err, EBUSY,
-                         "'%s' already stopped when its deadline expired and will fail over "
-                         "automatically. For details, run: ferry vm explain %s",
+                         "'%s' already stopped when its deadline expired, so you don't need to "
+                         "declare it dead. For its next step, run: ferry vm explain %s",
                          name, name);
     return 0;
 }

@@ -135,7 +135,7 @@ check "then it runs elsewhere" await is_elsewhere "$home"
 check "the event is kept" sh -c \
     "'$ferry' vm events n --once --since $since --runtime-dir '$work/run$ask' | grep -q 'declared dead by an operator'"
 check "it isn't declared a second time" refuses "responded recently\|isn't assigned to a host" on "$ask" vm declare-dead n --yes
-check "one with a deadline starts by itself, says the error" refuses "fail over automatically\|responded recently\|isn't assigned to a host" on "$ask" vm declare-dead a --yes
+check "and one with a deadline doesn't need to be" refuses "deadline expired\|responded recently\|isn't assigned to a host" on "$ask" vm declare-dead a --yes
 host_boot "$home"
 check "the host comes back" await host_state_is "$home" alive
 

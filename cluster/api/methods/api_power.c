@@ -65,7 +65,8 @@ int api_vm_start(struct api_call *call, struct change *change)
     if (entry->machine.desired == DESIRED_RUNNING &&
         entry->machine.restore_mode == RESTORE_AND_STOP)
         return api_refuse(call, EBUSY,
-                          "'%s' is being restored. Try again when the restore finishes",
+                          "'%s' is being restored. Try again when the restore finishes. If its "
+                          "host is lost, stop the machine first",
                           entry->machine.name);
     const bool from_replica = json_field_flag(call->params, "from_replica");
     // The disks that this leaves behind don't count toward any quota.
