@@ -131,11 +131,15 @@ check "or its state" await eval 'test -e "$state" && replica_is mail exact h2'
 quiet on 3 stop db
 says "adopting a machine's own storage mentions its replica" 0 "*replica of 'mail' may be newer*" on 3 cluster adopt-storage h1 ssd
 require "whose machines then run again" eval 'await quiet on 3 start db && await replica_is db current h2'
-truncate -s 1M "$work/ssd1/$(machine_field mail 'description.disks[1].path' | sed 's/^ssd://')"
+disk=$work/ssd1/$(machine_field mail 'description.disks[1].path[4:]')
+truncate -s 1M "$disk"
 on 3 start mail --timeout 5s >/dev/null 2>&1
 check "a truncated disk doesn't start" await eval 'machine_field mail reason | grep "disk1 was truncated"'
 quiet on 3 stop mail
-invariant "or replace its replica" eval 'quiet on 3 start mail --from-replica --yes && runs_on mail h2 && await found_records mail 1'
+truncate -s 0 "$disk" && dd if=/dev/zero of="$disk.epoch" bs=1 seek=8228 count=24 conv=notrunc status=none
+says "nor does an empty one that has no binding" 1 "*disk1 was truncated*" on 3 start mail
+quiet on 3 stop mail
+invariant "and neither replaces its replica" eval 'quiet on 3 start mail --from-replica --yes && runs_on mail h2 && await found_records mail 1'
 quiet on 3 stop mail
 check "its disks can be kept once replication is off" eval 'quiet on 3 set mail --replica off && quiet on 3 vm rm mail --keep-disks --yes --wait'
 
