@@ -1,6 +1,7 @@
 #include "host/machines/supervisor.h"
 
 #include <fcntl.h>
+#include <inttypes.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
@@ -47,6 +48,8 @@ enum {
     ANSWER_MS = 10000
 };
 #define RESTART_LOCK "restart"
+// The environment variable with the vCPUs and memory of the last run before a series of restarts.
+#define PREVIOUS_SIZE "FERRY_PREVIOUS_SIZE"
 // How long to wait before restarting a machine that died without a report. `ferry kill` may have
 // sent SIGKILL, and needs a moment afterwards to record that the machine was stopped.
 enum { KILL_MS = 1000 };
@@ -230,13 +233,29 @@ static void supervisor_defer_termination(bool defers)
     signal(SIGTERM, SIG_DFL);
 }
 
+static uint64_t supervisor_count_restarts(void)
+{
+    uint64_t restarts = 0;
+    units_parse_number(getenv(SUPERVISOR_RESTARTS) ?: "0", 1000000, &restarts);
+    return restarts;
+}
+
+void supervisor_choose_size(struct machine_config *config)
+{
+    const uint64_t attempt = supervisor_count_restarts();
+    char *previous = getenv(PREVIOUS_SIZE);
+    if (!previous || !attempt || attempt % 2)
+        return;
+    config->cpus = (unsigned)strtoul(previous, &previous, 10);
+    config->memory = strtoull(previous, NULL, 10);
+}
+
 static void restart(const struct supervisor_task *task, enum supervisor_report end, bool ran_long)
 {
-    char text[16];
-    uint64_t restarts = 0;
-    const char *before = getenv(SUPERVISOR_RESTARTS);
-    if (before && !ran_long)
-        units_parse_number(before, 1000000, &restarts);
+    char text[32];
+    uint64_t restarts = ran_long ? 0 : supervisor_count_restarts();
+    snprintf(text, sizeof(text), "%u %" PRIu64, task->config->cpus, task->config->memory);
+    setenv(PREVIOUS_SIZE, text, restarts == 0);
     if (!wants_restart(task, end, restarts) ||
         saved_migration_read(task->runtime_dir, task->config->name) != SAVED_AT_HOME)
         return;

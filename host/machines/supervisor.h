@@ -64,6 +64,10 @@ enum supervisor_report {
 // starts.
 #define SUPERVISOR_RESTARTS "FERRY_RESTARTS"
 
+// Call this with the saved configuration before a start. A pending size may keep the machine from
+// booting, so every second automatic restart in a row uses the size that it last booted with.
+void supervisor_choose_size(struct machine_config *config);
+
 // For a process that is going to start a stopped machine again. Until that process exits,
 // supervisor_is_restarting() is true. `failure` is why its last attempt has failed, or NULL.
 void supervisor_announce_restart(const char *runtime_dir, const char *name,

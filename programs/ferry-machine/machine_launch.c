@@ -16,6 +16,7 @@
 #include "host/machines/machine_scope.h"
 #include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/supervisor.h"
 #include "host/rename/machine_rename.h"
 #include "host/snapshots/snapshots.h"
 #include "programs/ferry-machine/machine_process.h"
@@ -237,6 +238,8 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
                 : snapshot_restore_recover(SNAPSHOTS_OF(request->runtime_dir, name), err);
     if (!r)
         r = saved_machine_read(request->runtime_dir, name, &config, err);
+    if (!r)
+        supervisor_choose_size(&config);
     if (!r && request->snapshot) // a saved configuration has no boot size
         r = machine_size_resume(&config, snapshot_config(request->snapshot), err);
     // The machine's process checks this again, when no other process can start the machine. But by

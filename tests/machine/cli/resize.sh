@@ -75,6 +75,18 @@ require "a machine has preallocated memory" run pinned cpus --resizable --preall
 says "only its vCPUs change" 0 "*160 MiB: effective at the next start*--prealloc*2 CPUs: effective now*" \
     ferry set pinned --cpus 2 --memory 160M
 
+# ---- automatic restarts ----
+recovers_from() { # SIZE EXPECTED-MIB
+    local pid
+    pid=$(ferry info crashing --format json | jq .pid)
+    ferry set crashing --memory "$1" && kill -9 "$pid" &&
+        await info crashing ".state == \"running\" and .pid != $pid and .memory == $2 * 1048576"
+}
+require "a machine has a restart policy" run crashing cpus --memory 32M --restart always
+check "a pending size that can't start doesn't keep it down" recovers_from 2T 32
+check "and remains pending" saved crashing '.memory == 2 * 1024 * 1024 * 1048576'
+check "a size that can start is applied" recovers_from 48M 48
+
 # ---- defaults ----
 start_guest_programs
 check "image-based machines are resizable" eval 'ferry create $command_image --name image && saved image .resizable'
