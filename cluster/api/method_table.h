@@ -463,7 +463,9 @@ const struct api_method_entry api_methods[] = {
      .path = "/v1/machines/{name}/declare-dead",
      .summary = "Confirms that a machine is no longer running. Fails with `wrong-state` unless the "
                 "machine has no deadline, its host is dead, and its owner record is unchanged.",
-     PARAMS(MACHINE, HOST, SEEN_INCARNATION,
+     PARAMS(MACHINE,
+            {"host", API_STRING, "the machine's host, as shown to the operator", .max = NAME_LIMIT},
+            SEEN_INCARNATION,
             {"epoch", API_INTEGER, "the machine's epoch, as shown to the operator"})},
     {"vm.explain", METHOD(api_vm_explain), API_VIEWER,
      .for_tenants = "name host waits? why_not? protected protection? violations? hosts?",

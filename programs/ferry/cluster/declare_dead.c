@@ -53,10 +53,6 @@ static int declare_machine(const struct subcommand *command, void *values, struc
     const char *name = o->common.arguments[0];
     json_auto_t *machine = NULL;
     int r = daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
-    if (!r && !output_text_of(machine, "host")[0])
-        return error_set(err, EBUSY,
-                         "'%s' isn't assigned to a host, so you don't need to declare it dead",
-                         name);
     if (!r && strcmp(output_text_of(machine, "state"), "lost") == 0) {
         fprintf(stderr,
                 "'%s' was started on host '%s' (epoch %" PRIu64

@@ -21,8 +21,10 @@ static const char *find_phrase(const struct phrase *phrases, const char *of)
 
 void event_text_init(struct event_text *text)
 {
-    *text = (struct event_text){
-        .names = json_object(), .desired = json_object(), .deleted = json_object()};
+    *text = (struct event_text){.names = json_object(),
+                                .desired = json_object(),
+                                .deleted = json_object(),
+                                .hosts = json_object()};
 }
 
 void event_text_free(struct event_text *text)
@@ -30,6 +32,7 @@ void event_text_free(struct event_text *text)
     json_decref(text->names);
     json_decref(text->desired);
     json_decref(text->deleted);
+    json_decref(text->hosts);
 }
 
 void event_text_set_name(struct event_text *text, const char *uuid, const char *name)
@@ -37,7 +40,7 @@ void event_text_set_name(struct event_text *text, const char *uuid, const char *
     json_object_set_new(text->names, uuid, json_string(name));
 }
 
-static bool write_host(const json_t *event, char *out)
+static bool write_host(json_t *hosts, const json_t *event, char *out)
 {
     static const struct phrase phrases[] = {
         {"host-joined", "joined the cluster"},
@@ -61,7 +64,12 @@ static bool write_host(const json_t *event, char *out)
     else
         snprintf(out, EVENT_TEXT_SIZE, "host %s %s", output_text_of(event, "host"),
                  text ? text : kind);
-    return true;
+    // Placing or growing a machine rewrites its host's record without changing it.
+    const char *host = output_text_of(event, "host");
+    const bool is_repeated =
+        strcmp(kind, "host-changed") == 0 && strcmp(output_text_of(hosts, host), out) == 0;
+    json_object_set_new(hosts, host, json_string(out));
+    return !is_repeated;
 }
 
 static bool write_verdict(const char *machine, const json_t *event, char *out)
@@ -190,7 +198,7 @@ bool event_text_write(struct event_text *text, const json_t *event, char out[EVE
     if (strcmp(kind, "verdict") == 0)
         return write_verdict(name, event, out);
     if (!uuid[0])
-        return write_host(event, out);
+        return write_host(text->hosts, event, out);
     if (strcmp(kind, "state") == 0)
         return write_state(name, event, output_text_of(before, "desired"), out);
     if (strcmp(kind, "owner") == 0)

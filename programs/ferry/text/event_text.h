@@ -5,11 +5,12 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-// The state from earlier events. Each member is an object keyed by the machines' UUIDs.
+// The state from earlier events. Each member is an object keyed by machine UUID or host name.
 struct event_text {
     json_t *names;   // a deleted machine has no name in most of its events
     json_t *desired; // each machine's last `desired` event, used to suppress duplicates
     json_t *deleted; // the revision of the deletion
+    json_t *hosts;   // each host's last sentence, used to suppress duplicates
 };
 
 enum { EVENT_TEXT_SIZE = 1200 };
