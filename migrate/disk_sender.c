@@ -29,6 +29,9 @@ struct disk_sender {
 int disk_sender_create(struct disk_sender **sender, struct machine *machine, unsigned disks,
                        struct error *err)
 {
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
+        if (disks & 1u << i && machine_disk_check_length(machine, i, err))
+            return -ESTALE;
     struct disk_sender *s = calloc(1, sizeof(*s));
     int rc = s ? 0 : -ENOMEM;
     for (unsigned i = 0; rc == 0 && i < MACHINE_DISKS_LIMIT; i++) {

@@ -3,10 +3,10 @@
 #include "cluster/agent/agent_slot.h"
 #include "cluster/agent/closed_ports.h"
 #include "cluster/agent/host_report.h"
+#include "cluster/agent/hotplug_driver.h"
 #include "cluster/agent/hung_starts.h"
 #include "cluster/agent/lease_targets.h"
 #include "cluster/agent/local_links.h"
-#include "cluster/agent/released_devices.h"
 #include "cluster/agent/resize_driver.h"
 #include "cluster/agent/stale_copies.h"
 #include "host/machines/forwarding.h"
@@ -539,7 +539,7 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
         strcmp(entry->owner.host, driver->host) == 0 &&
         entry->owner.incarnation == self.incarnation && !self.over) {
         if (slot->report.settled && slot->report.view.epoch == entry->owner.epoch)
-            released_devices_commit(driver, entry);
+            hotplug_driver_poll(driver, entry);
         if (slot->report.view.ran && slot->report.view.epoch == entry->owner.epoch)
             resize_driver_poll(driver, slot, entry);
         agent_slot_report_abort(slot, &entry->owner);

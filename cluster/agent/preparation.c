@@ -29,6 +29,7 @@ struct preparation_task {
     struct machine_spec spec; // without its image if the disks exist
     json_t *volumes, *markers;
     uint32_t new_disks;
+    struct disk_expectation expected;
     const char *restore; // the snapshot that replaces the disks, or NULL
     struct error fault;  // of the configuration
 };
@@ -82,8 +83,8 @@ static json_t *preparation_describe_replica(const struct local_machines *machine
                                             const struct preparation_task *task, struct error *err)
 {
     const struct owner_record *owner = &entry->owner;
-    json_t *job =
-        replica_describe_job(entry, task->config_text, task->new_disks, machines->facts, err);
+    json_t *job = replica_describe_job(entry, task->config_text, task->new_disks, machines->facts,
+                                       &task->expected, err);
     json_object_update_new(job, json_pack("{s:I, s:I, s:s, s:s}", "epoch", (json_int_t)owner->epoch,
                                           "least_epoch", (json_int_t)replica_least_epoch(owner),
                                           "runtime_dir", machines->dir.path, "removed_snapshots",
@@ -132,6 +133,7 @@ int preparation_start(struct preparation *preparation, struct local_machines *ma
     preparation_plan(&task, machines, entry);
     task.markers =
         storage_expect(view, entry, entry->owner.host, task.config_text, task.new_disks, false);
+    task.expected = own_disks_expect(view, entry, entry->owner.host);
     int r = preparation_start_worker(preparation, machines, entry, &task, err);
     preparation->mod = entry->machine.mod;
     preparation->epoch = entry->owner.epoch;

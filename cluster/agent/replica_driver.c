@@ -95,7 +95,7 @@ static int replica_driver_assign(struct agent_driver *driver, const struct machi
         record_view_host(&driver->view, sends ? owner->replica.host : owner->holder.host);
     const struct disk_expectation expected = own_disks_expect(&driver->view, entry, driver->host);
     json_auto_t *job =
-        replica_describe_job(entry, text, owner->new_disks, driver->local.facts, err);
+        replica_describe_job(entry, text, owner->new_disks, driver->local.facts, &expected, err);
     if (!job)
         return -err->code;
     if (!peer || !peer->host.mod) // any certificate would be accepted
@@ -111,10 +111,8 @@ static int replica_driver_assign(struct agent_driver *driver, const struct machi
                                               json_object_get(job, "contents"), "directory",
                                               json_object_get(job, "directory"), "disk_count",
                                               json_object_get(job, "disk_count"))) ||
-        json_object_update(job, key) || json_object_set(job, "key", key) ||
-        json_object_set_new(job, "expected", disk_expectation_to_json(&expected)))
+        json_object_update(job, key) || json_object_set(job, "key", key))
         return error_set(err, ENOMEM, "out of memory");
-    json_object_set_new(job, "failover", replica_describe_failover(owner));
     if (sends && owner->stage == OWNER_NONE)
         json_object_set_new(
             job, "storage",

@@ -42,7 +42,8 @@ static char *resize_update_config(const struct machine_record *before, struct ma
         after->next_cpus = before->cpus;
         after->next_memory = before->memory;
     }
-    if (text && strcmp(text, after->next) == 0 && !after->shrink_cpus && !after->shrink_memory)
+    if (text && machine_spec_texts_agree(text, after->next) && !after->shrink_cpus &&
+        !after->shrink_memory)
         machine_record_advance(after);
     return text;
 }

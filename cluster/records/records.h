@@ -399,7 +399,7 @@ enum replica_state {
 struct replica_record {
     char host[NAME_LIMIT + 1]; // "": the machine has no replica yet
     enum replica_state state;
-    bool is_new;          // no update has completed since the host was chosen
+    bool is_new;          // no replica has data that the disks could overwrite
     uint64_t max_loss_ns; // with REPLICA_CURRENT: the limit that the process enforces
     // With REPLICA_CHOSEN: the machine's desired_version and the holder's incarnation at that time.
     uint64_t chosen_version, holder_incarnation;

@@ -334,7 +334,8 @@ json_t *replica_describe_failover(const struct owner_record *owner)
 }
 
 json_t *replica_describe_job(const struct machine_entry *entry, const char *text,
-                             uint32_t new_disks, const json_t *facts, struct error *err)
+                             uint32_t new_disks, const json_t *facts,
+                             const struct disk_expectation *expected, struct error *err)
 {
     auto_spec struct machine_spec named = {0}, spec = {0};
     json_auto_t *files = json_array(), *contents = json_array();
@@ -373,8 +374,10 @@ json_t *replica_describe_job(const struct machine_entry *entry, const char *text
         {"files", json_incref(files)},
         {"contents", json_incref(contents)},
         {"pool", json_string(pool)},
+        {"expected", disk_expectation_to_json(expected)},
         {"directory", json_sprintf("%s/" REPLICA_DIRECTORY "/%s", pool, entry->uuid)},
         {0}});
+    json_object_set_new(job, "failover", replica_describe_failover(&entry->owner));
     if (!job && !err->code)
         error_set(err, ENOMEM, "out of memory");
     return job;

@@ -11,6 +11,7 @@
 #include "base/clock.h"
 #include "cluster/records/verdict.h"
 #include "cluster/records/whereabouts.h"
+#include "host/disks/disk_evidence.h"
 
 #define REPLICA_AUTO            "auto" // in struct machine_record: the manager chooses the host
 #define REPLICA_DEFAULT_LOSS_NS (30 * NSEC_PER_SEC)
@@ -63,9 +64,11 @@ struct verdict replica_verdict(const struct record_view *view, const struct mach
 json_t *replica_describe_failover(const struct owner_record *owner);
 // Returns a new job for replica_job.h with the members that describe the disks of the
 // configuration `text`, and the files that a failover needs, on the host with these facts.
-// `new_disks` has a bit for each disk that doesn't exist yet. Returns NULL with a message.
+// `new_disks` has a bit for each disk that doesn't exist yet, and `expected` is from
+// own_disks_expect(). Returns NULL with a message.
 json_t *replica_describe_job(const struct machine_entry *entry, const char *text,
-                             uint32_t new_disks, const json_t *facts, struct error *err);
+                             uint32_t new_disks, const json_t *facts,
+                             const struct disk_expectation *expected, struct error *err);
 // Whether the machine has a replica on a host that is up or may still return.
 bool replica_may_exist(const struct record_view *view, const struct machine_entry *entry);
 // A restored cluster doesn't know whether the two hosts swapped roles after its backup. If only the

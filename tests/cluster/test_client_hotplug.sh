@@ -21,25 +21,7 @@ tls=$work/data2/tls
 client() {
     hub "$ferry" cluster store "$@" --store "$(member_address 1)" --tls-cert "$tls/host.pem" --tls-key "$tls/host.key" --tls-ca "$tls/ca.pem"
 }
-# Sends device.add with the client host's certificate, and prints the answer.
-plug() {
-    hub /usr/bin/python3 - "$(member_address 1)" "$tls" "$uuid" <<'END'
-import json, socket, ssl, sys
-address, tls, machine = sys.argv[1:]
-context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-context.check_hostname = False
-context.verify_mode = ssl.CERT_NONE
-context.set_alpn_protocols(["ferry-stream/1"])
-context.load_cert_chain(tls + "/host.pem", tls + "/host.key")
-host, port = address.split(":")
-stream = context.wrap_socket(socket.create_connection((host, int(port)), 60)).makefile("rw")
-print(json.dumps({"machine": machine, "what": "control"}), file=stream, flush=True)
-stream.readline(), stream.readline()
-print(json.dumps({"id": 1, "method": "device.add", "params": {"id": "disk0"}}), file=stream, flush=True)
-print(stream.readline())
-END
-}
-is_refused() { plug | grep "$1"; }
+is_refused() { plug_without_api 2 "$uuid" disk0 | grep "$1"; }
 
 uuid=$(on 2 vm create spy --kernel "$guest" --memory 64M --append test=idle --host h1 --restart never --wait)
 require "the client host has a machine on h1" await machine_runs_with spy .has_run

@@ -375,7 +375,8 @@ START_TEST(a_replica_includes_every_disk_that_the_machine_writes_to)
     play(NULL);
     ck_assert_int_eq(replica_check(&view, &entry, text, false, &err),
                      configs[_i].is_allowed ? 0 : -EINVAL);
-    json_auto_t *job = replica_describe_job(&entry, text, configs[_i].new_disks, facts, &err);
+    json_auto_t *job = replica_describe_job(&entry, text, configs[_i].new_disks, facts,
+                                            &(struct disk_expectation){0}, &err);
     ck_assert_uint_eq(json_field_number(job, "copied"), configs[_i].copied);
 }
 END_TEST

@@ -96,6 +96,16 @@ int machine_spec_make(struct machine_spec *spec, const struct machine_config *co
     return machine_spec_take(spec, stored, err);
 }
 
+bool machine_spec_texts_agree(const char *one, const char *other)
+{
+    auto_spec struct machine_spec a = {0}, b = {0};
+    if (strcmp(one, other) == 0)
+        return true;
+    return machine_spec_parse(&a, one, NULL) == 0 && machine_spec_parse(&b, other, NULL) == 0 &&
+           a.given == b.given && !machine_config_differences(&a.config, &b.config) &&
+           (a.image == b.image || json_equal(a.image, b.image));
+}
+
 // ---- changing ----
 
 int machine_spec_change(struct machine_spec *spec, const json_t *changes, enum config_origin origin,
@@ -205,6 +215,20 @@ bool machine_config_drops_device(const struct machine_config *now,
     if (present && later)
         return strcmp(present->path, later->path) != 0;
     return machine_config_has_device(now, id) && !machine_config_has_device(next, id);
+}
+
+int machine_config_take_device(struct machine_config *now, const struct machine_config *next,
+                               const char *id, struct error *err)
+{
+    const struct disk_config *disk = machine_config_find_disk_id(next, id);
+    const struct net_config *net = machine_config_find_net_id(next, id);
+    if (machine_config_has_device(now, id))
+        return 0;
+    if (net && !machine_config_nic_count(now) && now->net_count) // it replaces `--net none`
+        machine_config_remove_net(now, 0);
+    if (disk)
+        return machine_config_append_disk(now, disk, disk->number, err);
+    return net ? machine_config_append_net(now, net, net->number, err) : 0;
 }
 
 const char *machine_config_first_disk(const struct machine_config *config)

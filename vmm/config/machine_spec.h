@@ -55,6 +55,10 @@ void machine_spec_identify(struct machine_spec *spec, const char *uuid);
 json_t *machine_spec_to_json(const struct machine_spec *spec);
 char *machine_spec_to_text(const struct machine_spec *spec);
 
+// Whether two records' texts describe the same configuration, even if they spell a value
+// differently.
+bool machine_spec_texts_agree(const char *one, const char *other);
+
 // Returns the "image" of a configuration that may be hostile or NULL, or NULL.
 json_t *machine_spec_image_in(const json_t *object);
 // Returns the "copy" of a clone's or a restored machine's image (cluster/worker/cluster_copy.h), or
@@ -69,6 +73,10 @@ json_t *config_members_pick(const json_t *object, config_members members);
 // Whether `now` has this device, and `next` doesn't. A disk that replaces it may have its ID there.
 bool machine_config_drops_device(const struct machine_config *now,
                                  const struct machine_config *next, const char *id);
+// Appends a hot-plugged disk or NIC of `next` to `now`, unless `now` already has its ID or `next`
+// doesn't. Returns 0 or -errno with a message.
+int machine_config_take_device(struct machine_config *now, const struct machine_config *next,
+                               const char *id, struct error *err);
 // Returns the path of the first writable disk, or "".
 const char *machine_config_first_disk(const struct machine_config *config);
 // Returns the cloud-init seed of a machine from an image: the disk "seed.iso" in the directory of

@@ -1,6 +1,7 @@
 // Reads the disks of a running machine, for a copy on another host (migrate/disk_sender.h).
 #include <errno.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/files/file_range.h"
@@ -17,6 +18,16 @@ bool machine_disk_can_be_copied(struct machine *m, unsigned index)
     const struct block_backend *disk = m->disks[index];
     return (disk->ops->find || m->config.disks[index].is_qcow2) &&
            (disk->logical_block_size == 512 || m->config.disks[index].sector_size);
+}
+
+int machine_disk_check_length(struct machine *m, unsigned index, struct error *err)
+{
+    const struct disk_config *disk = &m->config.disks[index];
+    struct stat st;
+    if (disk->is_qcow2 || fstat(m->lock_fds[index], &st) != 0 || !S_ISREG(st.st_mode) ||
+        (uint64_t)st.st_size >= m->disks[index]->size)
+        return 0;
+    return error_set(err, ESTALE, "disk%u was truncated by another program", disk->number);
 }
 
 void machine_disk_track(struct machine *m, unsigned index, struct block_changes *changes,

@@ -1,6 +1,7 @@
 // vm.device.add, remove, set and resize. A device is added or removed in three steps, so that no
 // step can be lost: first in the configuration of the next start, then in the running machine, then
-// in its current configuration, which the target of a migration uses.
+// in its current configuration, which the target of a migration uses. If a request doesn't reach
+// the last step, the agent completes it (cluster/agent/hotplug_driver.h).
 #include <stdio.h>
 #include <string.h>
 #include <sys/param.h>
@@ -139,20 +140,12 @@ static int device_edit_remove(struct api_call *call, struct device_change *chang
         call, record, machine_config_remove_device(&record->next.config, change->id, &call->err));
 }
 
-// Copies this device's state from the next configuration to a running machine's current
-// configuration.
-static int device_edit_follow(struct api_call *call, struct device_change *change,
-                              struct device_record *record)
+// Adds a hot-plugged device to the current configuration, unless the agent has done so.
+static int device_edit_plugged(struct api_call *call, struct device_change *change,
+                               struct device_record *record)
 {
-    struct machine_config *now = &record->now.config;
-    const struct disk_config *disk = machine_config_find_disk_id(&record->next.config, change->id);
-    const struct net_config *net = machine_config_find_net_id(&record->next.config, change->id);
-    machine_config_remove_device(now, change->id, &(struct error){0});
-    if (net && !machine_config_nic_count(now) && now->net_count)
-        machine_config_remove_net(now, 0);
-    if (disk)
-        return machine_config_append_disk(now, disk, disk->number, &call->err);
-    return net ? machine_config_append_net(now, net, net->number, &call->err) : 0;
+    return machine_config_take_device(&record->now.config, &record->next.config, change->id,
+                                      &call->err);
 }
 
 // Removes an unplugged device from the current configuration, unless the agent has done so. A disk
@@ -201,18 +194,6 @@ static int device_follow(struct api_call *call, struct device_change *change,
 
 // ---- the running machine ----
 
-// The machine's host finds the device in the record, and opens its files.
-static int device_plug(struct api_call *call, const char *id)
-{
-    struct control_client *client = NULL;
-    int r = reach_control(call, &client);
-    if (!r)
-        r = control_client_call(client, "device.add", json_pack("{s:s}", "id", id), NULL, 0,
-                                API_DEVICE_SECONDS * 1000, NULL, &call->err);
-    control_client_close(client);
-    return r;
-}
-
 // The guest may have released the device already, after an earlier command had stopped waiting.
 static int device_unplug(struct api_call *call, const char *id)
 {
@@ -242,9 +223,21 @@ int api_vm_device_add(struct api_call *call)
     call->result = json_pack("{s:s, s:b}", "id", change.id, "running", change.running);
     if (!change.running)
         return 0;
-    r = device_plug(call, change.id);
+    // The machine's host finds the device in the record, and opens its files.
+    struct control_client *client = NULL;
+    r = reach_control(call, &client);
+    const bool is_sent = r == 0;
+    if (is_sent)
+        r = control_client_call(client, "device.add", json_pack("{s:s}", "id", change.id), NULL, 0,
+                                API_DEVICE_SECONDS * 1000, NULL, &call->err);
+    control_client_close(client);
     if (!r)
-        return device_follow(call, &change, device_edit_follow);
+        return device_follow(call, &change, device_edit_plugged);
+    if (is_sent && r != -EREMOTEIO) // the agent records the device if the process has it
+        return error_set(&call->err, -r,
+                         "the machine's host didn't confirm that %s was plugged in, but the device "
+                         "was saved for the next start. To check, run: ferry info %s",
+                         change.id, api_text(call, "name"));
     const struct error refusal = call->err;
     device_edit_record(call, &change, device_edit_remove);
     call->err = refusal;

@@ -13,6 +13,7 @@
 #include "cluster/api/reach.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/networks.h"
+#include "cluster/records/own_disks.h"
 #include "cluster/records/replicas.h"
 #include "cluster/records/tombstones.h"
 #include "cluster/worker/replica/replica_job.h"
@@ -241,8 +242,9 @@ int api_vm_replica(struct api_call *call)
     started.machine.desired = DESIRED_RUNNING;
     if (machine_record_takes_next(&started.machine, true))
         machine_record_apply_next(&started.machine, &started.owner);
+    const struct disk_expectation expected = own_disks_expect(&call->view, entry, host);
     json_t *job = replica_describe_job(&started, started.machine.config_text,
-                                       started.owner.new_disks, facts, &call->err);
+                                       started.owner.new_disks, facts, &expected, &call->err);
     json_auto_t *known =
         json_pack("{s:s, s:s, s:b}", "host", host, "holder", entry->owner.holder.host, "exact",
                   replica_is_exact(&entry->owner.replica));

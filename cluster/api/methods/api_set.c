@@ -254,7 +254,7 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
     texts->next = machine_spec_to_text(next);
     if (!texts->config_text || !texts->next)
         return error_set(&call->err, ENOMEM, "out of memory");
-    const bool later = strcmp(texts->config_text, texts->next) != 0;
+    const bool later = !machine_spec_texts_agree(texts->config_text, texts->next);
     if (!later) {
         free(texts->next);
         texts->next = NULL;

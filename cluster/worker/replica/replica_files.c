@@ -645,7 +645,7 @@ static uint64_t replica_files_find_time(const json_t *job, const json_t *state)
 static int replica_files_check_complete(const json_t *state, const struct machine_config *config,
                                         const json_t *job, struct error *err)
 {
-    if (!replica_files_match(state, &config->uuid, true))
+    if (!json_array_size(json_object_get(state, "images")))
         return error_set(err, ENOENT, "the replica is incomplete");
     if (json_field_number(state, "epoch") < json_field_number(job, "least_epoch"))
         return error_set(
@@ -679,8 +679,16 @@ int replica_files_describe(json_t *job, json_t **result, struct error *err)
 {
     auto_config struct machine_config config = {0};
     json_auto_t *state = replica_files_read_latest_state(json_field_text(job, "directory"));
-    if (machine_config_read(&config, json_object_get(job, "description"), ORIGIN_HOST, err) ||
-        replica_files_check_complete(state, &config, job, err))
+    if (machine_config_read(&config, json_object_get(job, "description"), ORIGIN_HOST, err))
+        return -err->code;
+    if (!replica_files_match(state, &config.uuid, true)) {
+        struct replica_files unopened = {.job = job, .config = config};
+        json_auto_t *recorded = replica_images_describe_recorded(&unopened);
+        unopened.begun = recorded;
+        json_decref(state);
+        state = replica_images_find_old_copies(&unopened);
+    }
+    if (replica_files_check_complete(state, &config, job, err))
         return -err->code;
     *result = json_pack("{s:I, s:b}", "time_ms", (json_int_t)replica_files_find_time(job, state),
                         "modified", replica_files_are_modified(state));
@@ -703,6 +711,26 @@ static int replica_files_install_variables(const struct replica_files *replica, 
     return replica_files_fail(replica_files_copy(from, to) ?: sync_directory_of(path), err);
 }
 
+// If the holder was lost before its first update, the copies that it left here become the replica.
+static int replica_files_adopt_without_sender(struct replica_files *replica, struct error *err)
+{
+    const json_t *image;
+    size_t i;
+    if (replica_files_match(replica->state, &replica->config.uuid, true))
+        return 0;
+    json_decrefp(&replica->state);
+    replica->begun = replica_images_describe_recorded(replica);
+    if (replica_files_fail(replica_files_adopt_old_copies(replica), err) ||
+        replica_files_check_complete(replica->state, &replica->config, replica->job, err))
+        return -err->code;
+    json_array_foreach (json_object_get(replica->begun, "images"), i, image) {
+        auto_close int fd = replica_image_open(replica, image, err);
+        if (fd < 0)
+            return fd;
+    }
+    return 0;
+}
+
 int replica_files_promote(const json_t *job, uint64_t *time_ms, bool *is_modified,
                           struct error *err)
 {
@@ -710,6 +738,7 @@ int replica_files_promote(const json_t *job, uint64_t *time_ms, bool *is_modifie
     const json_t *image;
     size_t i;
     if (replica_files_open(&replica, job, err) ||
+        replica_files_adopt_without_sender(&replica, err) ||
         replica_files_check_complete(replica.state, &replica.config, job, err))
         return -err->code;
     *time_ms = replica_files_find_time(job, replica.state);

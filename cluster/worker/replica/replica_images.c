@@ -92,6 +92,23 @@ static void replica_image_mark_if_copied(const char *path, const struct uuid *ma
         managed_disk_mark(path, machine, DISK_COPY_OLD, epoch, &(struct error){0});
 }
 
+json_t *replica_images_describe_recorded(const struct replica_files *replica)
+{
+    json_t *images = json_array();
+    struct disk_expectation expected;
+    char uuid[UUID_TEXT_SIZE];
+    disk_expectation_from_json(&expected, json_object_get(replica->job, "expected"));
+    for (unsigned i = 0; i < replica->config.disk_count; i++) {
+        const struct recorded_disk *disk =
+            disk_record_find(&expected.record, replica->config.disks[i].number);
+        if (disk && json_field_number(replica->job, "copied") >> i & 1)
+            json_array_append_new(images, json_pack("{s:i, s:s, s:I}", "index", (int)i, "uuid",
+                                                    uuid_format(&disk->uuid, uuid), "branch",
+                                                    (json_int_t)disk->branch));
+    }
+    return json_pack("{s:o}", "images", images);
+}
+
 json_t *replica_images_find_old_copies(const struct replica_files *replica)
 {
     json_auto_t *images = json_array();

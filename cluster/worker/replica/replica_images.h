@@ -6,6 +6,9 @@
 
 // Whether an entry of a state's "images" describes a file that has this mark.
 bool replica_image_is_marked(const json_t *image, const struct uuid *machine, enum disk_copy copy);
+// Returns a new request for replica_files_begin() that describes the disks as the cluster last
+// recorded them, for use when there's no sender.
+json_t *replica_images_describe_recorded(const struct replica_files *replica);
 // Marks the disks from before a lossless failover as old copies. If each disk in the update then
 // has a whole, unchanged old copy, returns a new state that describes them. Otherwise returns NULL.
 json_t *replica_images_find_old_copies(const struct replica_files *replica);

@@ -250,6 +250,11 @@ uint64_t machine_disk_size(struct machine *m, unsigned index)
 {
     return DISK_SIZE;
 }
+int machine_disk_check_length(struct machine *m, unsigned index, struct error *err)
+{
+    return 0;
+}
+
 bool machine_disk_can_be_copied(struct machine *m, unsigned index)
 {
     return true;

@@ -1,0 +1,54 @@
+#!/bin/sh
+# test: check kvm namespaces leases
+# A replica stays usable when an operation on its machine is interrupted, or when its disks are damaged in between.
+security=
+. tests/lib/hosts.sh
+. tests/lib/replicas.sh
+lease_seconds=8 lease_times="--lease 8s --deadline 7s --stop 500ms --renew 400ms" # long enough for a busy computer
+require "two hosts and a witness form a cluster" replica_hosts_start
+require "a replicated machine runs" eval 'create_writer db "" --replica h2 && await replica_is db current h2'
+disk=$(machine_field db 'description.disks[0].path[4:]' 3)
+
+# ---- a hot-plug that ferryd didn't record ----
+add_next_disk db 'path: "ssd:late.img", size: 1048576'
+check "a pending disk isn't part of the running machine" machine_runs_with db '(.description.disks | length) == 2' 3
+require "the process receives the disk" eval 'plug_without_api 2 "$(machine_field db uuid 3)" disk2 | grep result'
+check "the agent records it" await machine_runs_with db '.next == null and (.description.disks | length) == 3' 3
+check "and the replica receives it" await eval 'test -e "$work/ssd2/late.img" && replica_is db current h2'
+
+# ---- turning replication off and on ----
+require "the machine stops" eval 'quiet on 3 stop db && await replica_is db exact h2'
+mv "$work/ssd1/$disk" "$work/original" && truncate -s 8M "$work/ssd1/$disk"
+require "its replica is turned off and on" eval 'quiet on 3 set db --replica off && await machine_field db "replica == null" 3 &&
+    quiet on 3 set db --replica h2'
+check "a disk that was replaced in between is reported" await status_warns "'db'.*disk0 was replaced" 3
+check "and doesn't overwrite the replica" cmp "$work/original" "$work/ssd2/$disk"
+mv "$work/original" "$work/ssd1/$disk"
+require "the original is accepted again" eval 'quiet on 3 start db && await replica_is db current h2'
+
+# ---- a live migration of a truncated disk ----
+require "another machine runs" eval 'create_writer log "" --replica h2 && await replica_is log current h2'
+short=$(machine_field log 'description.disks[0].path[4:]' 3)
+await grep -q '[^[:cntrl:]]' "$work/ssd2/$short" && quiet on 3 pause log
+truncate -s 4K "$work/ssd1/$short"
+says "a truncated disk can't be migrated" 1 "*truncated*" on 3 migrate log h2
+check "so its replica can still be started" eval 'quiet on 3 kill log && quiet on 3 start log --from-replica --yes && await found_records log 1'
+quiet on 3 stop log && quiet on 3 vm rm log --yes --wait 2>/dev/null
+
+# ---- a migration whose target is lost before its first update ----
+await records_field db wrote wrote >/dev/null
+wrote=$(records_field db wrote wrote)
+obstacle=$work/ssd1/.replicas/$(machine_field db uuid 3) # a file there keeps the receiver from opening the replica
+mkdir -p "${obstacle%/*}" && touch "$obstacle"
+require "the machine migrates to its replica's host" quiet on 3 migrate db h2
+power_off 2
+require "no update has reached the source" rm "$obstacle"
+await machine_is db lost 3 && quiet on 3 vm declare-dead db --yes 2>/dev/null
+says "the source's old copies aren't used automatically" 0 "*--from-replica*" on 3 vm ls
+says "but a user can start them" 0 "*will lose all writes*" on 3 start db --from-replica --yes
+invariant "with the records from before the migration" await found_records db "$wrote"
+host_boot 2
+check "the target becomes the replica's host when it returns" await replica_is db current h2
+check "and keeps its own disks" test -e "$work/ssd2/$disk".lost-*[0-9]
+invariant "no machine ran twice" check_traces
+finish
