@@ -34,14 +34,19 @@ json_t *recorded_process_birth(pid_t pid)
     return at && *boot ? json_sprintf("%s %.*s", boot, (int)strcspn(at + 1, " "), at + 1) : NULL;
 }
 
-int recorded_process_open(const struct runtime_dir *dir, const char *name, pid_t *pid)
+json_t *recorded_process_read(const struct runtime_dir *dir, const char *name)
 {
     char file[sizeof(RUNTIME_RUN_RECORD) + NAME_LIMIT];
     if (!name_is_valid(name) || !name_is_free(name))
-        return -1;
+        return NULL;
     snprintf(file, sizeof(file), RUNTIME_RUN_RECORD "%.*s", NAME_LIMIT, name);
     auto_close int fd = regular_file_open(dir->fd, file);
-    json_auto_t *record = fd < 0 ? NULL : json_file_read(fd, JSON_DISABLE_EOF_CHECK, NULL);
+    return fd < 0 ? NULL : json_file_read(fd, JSON_DISABLE_EOF_CHECK, NULL);
+}
+
+int recorded_process_open(const struct runtime_dir *dir, const char *name, pid_t *pid)
+{
+    json_auto_t *record = recorded_process_read(dir, name);
     *pid = (pid_t)json_field_number(record, "pid");
     int process = *pid > 0 && *pid != getpid() ? (int)syscall(SYS_pidfd_open, *pid, 0) : -1;
     if (process < 0)

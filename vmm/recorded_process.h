@@ -6,6 +6,9 @@
 
 // Returns a new string that differs between processes with the same ID, or NULL.
 json_t *recorded_process_birth(pid_t pid);
+// Returns a standalone machine's run record as a new object, even if its process has exited, or
+// NULL.
+json_t *recorded_process_read(const struct runtime_dir *dir, const char *name);
 // Returns a pidfd, which the caller closes, and sets `*pid`. Returns -1 if the process has exited,
 // has no record, or is the caller. So it does for machines of a cluster, which their agent finds.
 int recorded_process_open(const struct runtime_dir *dir, const char *name, pid_t *pid);

@@ -408,7 +408,8 @@ const struct api_method_entry api_methods[] = {
             USE_SPARE),
      RESULT({"running", API_BOOLEAN, "the machine has a host"},
             {"resize", API_OBJECT,
-             "with `live`, if the machine is running: the [outcome](cluster.md#live-resizing)",
+             "with `live`, if the machine is running: the [outcome](cluster.md#live-resizing). To "
+             "query it again, repeat the request without its `Idempotency-Key`",
              OPTIONAL},
             LACKS_FAILOVER)},
     {"vm.rules", METHOD(api_vm_rules), API_OPERATOR, .slow = true, .verb = "PATCH",

@@ -179,6 +179,14 @@ static int live_resize_check_available(struct live_resize *resize, struct contro
     return 0;
 }
 
+// Otherwise the guest could still finish an earlier shrink after the user has asked for more.
+static void live_resize_withdraw_shrink(struct size_change *change, const json_t *status)
+{
+    if (!change->target && change->wanted > change->previous &&
+        json_field_number(status, "requested") < json_field_number(status, "actual"))
+        change->target = change->previous;
+}
+
 static void live_resize_defer_paused(struct size_change *change)
 {
     if (!change->wanted || change->wanted == change->previous ||
@@ -208,6 +216,8 @@ int live_resize_plan(struct live_resize *resize, struct control_client *machine,
         live_resize_plan_cpus(&resize->cpus, resize->name, &now->boot_size, status);
     if (resize->memory.wanted)
         live_resize_plan_memory(resize, now, status, balloon);
+    live_resize_withdraw_shrink(&resize->cpus, json_object_get(status, "cpus"));
+    live_resize_withdraw_shrink(&resize->memory, json_object_get(status, "memory"));
     if (strcmp(json_field_text(summary, "state"), "paused") == 0) {
         live_resize_defer_paused(&resize->cpus);
         live_resize_defer_paused(&resize->memory);
@@ -290,6 +300,8 @@ int live_resize_request(struct control_client *machine, uint64_t cpus, uint64_t 
     json_t *params = json_pack("{s:o*, s:o*}", "cpus", cpus ? json_integer((json_int_t)cpus) : NULL,
                                "memory", memory ? json_integer((json_int_t)memory) : NULL);
     const int r = control_client_call(machine, "resize", params, NULL, 0, timeout_ms, NULL, err);
+    if (!r)
+        run_record_note_size(machine, cpus, memory);
     if (r || !cpus || !cpu_cgroup_is_wanted(&config.cpu_time))
         return r;
     // Weights are per vCPU. A guest gains nothing by keeping a vCPU that it was asked to release.

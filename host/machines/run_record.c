@@ -238,6 +238,19 @@ int run_record_remove_device(struct control_client *machine, const char *id, str
     return run_record_change(machine, run_record_edit_remove, request, err);
 }
 
+void run_record_note_size(struct control_client *machine, uint64_t cpus, uint64_t memory)
+{
+    auto_close int fd = -1;
+    json_auto_t *record = run_record_open(machine, LOCK_EX, &fd);
+    if (!record)
+        return;
+    if (cpus)
+        json_field_set_number(record, "cpus", cpus);
+    if (memory)
+        json_field_set_number(record, "memory", memory);
+    run_record_write(fd, record, &(struct error){0});
+}
+
 int run_record_set_ports(struct control_client *machine, const char *id,
                          const struct nic_rules *ports, struct error *err)
 {

@@ -41,6 +41,9 @@ int run_record_call(struct control_client *machine, const char *method, json_t *
                     struct error *err);
 // Records that the machine no longer has a device. Returns 0 or -errno with a message.
 int run_record_remove_device(struct control_client *machine, const char *id, struct error *err);
+// Records the size that the machine was resized to (0: unchanged) as "cpus" and "memory". Only an
+// automatic restart uses them, so a failure is ignored.
+void run_record_note_size(struct control_client *machine, uint64_t cpus, uint64_t memory);
 // Records a NIC's new open ports. Returns 0 or -errno with a message.
 int run_record_set_ports(struct control_client *machine, const char *id,
                          const struct nic_rules *ports, struct error *err);

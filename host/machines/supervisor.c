@@ -36,7 +36,9 @@
 #include "host/machines/saved_machine.h"
 #include "host/networks/macvtap.h"
 #include "host/pools/incoming_volumes.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/machine.h"
+#include "vmm/recorded_process.h"
 #include "vmm/runtime_dir.h"
 
 // As in docker: the pauses between restarts double, until the machine has run for a while.
@@ -248,14 +250,29 @@ void supervisor_choose_size(struct machine_config *config)
         return;
     config->cpus = (unsigned)strtoul(previous, &previous, 10);
     config->memory = strtoull(previous, NULL, 10);
+    machine_size_trim_cpu_time(config, machine_size_possible_cpus(config));
+}
+
+static void supervisor_remember_size(const struct supervisor_task *task)
+{
+    struct runtime_dir dir;
+    char text[48];
+    if (runtime_dir_open(&dir, task->runtime_dir, NULL) != 0)
+        return;
+    json_auto_t *record = recorded_process_read(&dir, task->config->name);
+    runtime_dir_close(&dir);
+    snprintf(text, sizeof(text), "%" PRIu64 " %" PRIu64,
+             json_field_number(record, "cpus") ?: task->config->cpus,
+             json_field_number(record, "memory") ?: task->config->memory);
+    setenv(PREVIOUS_SIZE, text, 1);
 }
 
 static void restart(const struct supervisor_task *task, enum supervisor_report end, bool ran_long)
 {
-    char text[32];
+    char text[16];
     uint64_t restarts = ran_long ? 0 : supervisor_count_restarts();
-    snprintf(text, sizeof(text), "%u %" PRIu64, task->config->cpus, task->config->memory);
-    setenv(PREVIOUS_SIZE, text, restarts == 0);
+    if (!restarts)
+        supervisor_remember_size(task);
     if (!wants_restart(task, end, restarts) ||
         saved_migration_read(task->runtime_dir, task->config->name) != SAVED_AT_HOME)
         return;

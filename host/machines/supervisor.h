@@ -65,7 +65,7 @@ enum supervisor_report {
 #define SUPERVISOR_RESTARTS "FERRY_RESTARTS"
 
 // Call this with the saved configuration before a start. A pending size may keep the machine from
-// booting, so every second automatic restart in a row uses the size that it last booted with.
+// booting, so every second automatic restart in a row uses the size that it last ran with.
 void supervisor_choose_size(struct machine_config *config);
 
 // For a process that is going to start a stopped machine again. Until that process exits,

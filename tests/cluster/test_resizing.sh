@@ -28,6 +28,8 @@ await guest_has acme/web online=1
 says "the tenant adds vCPUs" 0 "*3 CPUs: effective now*" as ada set web --cpus 3
 check "which are reserved, and which the guest uses" eval 'reserves acme/web 3 32 && await guest_has acme/web online=3'
 says "and recorded as an event" 0 "*with 1 CPU and 32 MiB*with 3 CPUs and 32 MiB*" on 1 events --since 1h --once
+quiet on 1 cluster api vm.set name=acme/web "revision=$(machine_field acme/web revision)" 'next={"memory":"32M"}'
+says "another spelling of the same size isn't a pending change" 0 null machine_field acme/web next
 says "the tenant can see the maximum" 0 "*Maximum: *4 CPUs*" as ada info web
 says "a size that no host can start is rejected" 1 "*no host could run it*Nothing was changed*" as ada set web --memory 1G
 quiet on 1 cluster tenant set acme --memory 512M

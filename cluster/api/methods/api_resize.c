@@ -124,8 +124,11 @@ int api_resize_reserve(struct api_call *call, const struct machine_entry *entry,
         change_compare(change, RECORD_HOST, host->name, host->host.mod);
         change_put(change, RECORD_HOST, host->name)->host = host->host;
     }
-    resize_set_target(after, (uint32_t)plan->cpus.target ?: resize_target_cpus(after),
-                      plan->memory.target ?: resize_target_memory(after));
+    // Growth that has to wait still withdraws an unfinished shrink.
+    const uint32_t cpus = plan->cpus.wanted > after->cpus ? after->cpus : resize_target_cpus(after);
+    const uint64_t memory =
+        plan->memory.wanted > after->memory ? after->memory : resize_target_memory(after);
+    resize_set_target(after, (uint32_t)plan->cpus.target ?: cpus, plan->memory.target ?: memory);
     return 0;
 }
 

@@ -372,8 +372,9 @@ static int change_memory(struct libvirt_call *call, struct domain *domain)
                 "cannot change the maximum memory of a running domain. Use --config "
                 "and restart the domain, or add memory with `ferry set --memory`");
         // Added memory has to go first, because the balloon can't take any that is offline.
-        r = MAX(size, domain->running->config.memory) >
-                    machine_config_boot_size(&domain->running->config).memory
+        const struct machine_config *now = &domain->running->config;
+        r = MAX(size, now->memory) > machine_config_boot_size(now).memory ||
+                    (size == now->memory && !now->balloon)
                 ? change_live_size(call, domain, &resize)
                 : domain_call(call, domain, "balloon", json_pack("{s:I}", "size", (json_int_t)size),
                               NULL);

@@ -46,6 +46,8 @@ says "falling short is an error that doesn't stop other changes" 1 "*1 CPU: save
 check "the change is saved anyway" saved deaf '.cpus == 1'
 says "ferry info shows both sizes" 0 "*Requested: 1 CPU,*Actual: *2 CPUs*" ferry info deaf
 check "the request can be withdrawn" eval 'ferry set deaf --cpus 2 && info deaf ".size.cpus.requested == 2"'
+ferry set deaf --cpus 1 --timeout 10ms >/dev/null 2>&1
+check "even by growth that is deferred" eval 'ferry set deaf --cpus 40 | grep "next start" && info deaf ".size.cpus.requested == 2"'
 
 unnamed=$(ferry run -d --kernel "$GUEST" --append test=cpus --memory 32M --max-cpus 2 2>/dev/null)
 says "an unnamed machine can't defer" 1 "*3 CPUs*requires a restart*maximum of 2 CPUs*" ferry set "$unnamed" --cpus 3
@@ -82,9 +84,11 @@ recovers_from() { # SIZE EXPECTED-MIB
     ferry set crashing --memory "$1" && kill -9 "$pid" &&
         await info crashing ".state == \"running\" and .pid != $pid and .memory == $2 * 1048576"
 }
-require "a machine has a restart policy" run crashing cpus --memory 32M --restart always
+require "a machine has a restart policy" run crashing cpus --memory 32M --max-cpus 2 --restart always
+await has_printed crashing online=1 && ferry set crashing --cpus 2 >/dev/null 2>&1
 check "a pending size that can't start doesn't keep it down" recovers_from 2T 32
-check "and remains pending" saved crashing '.memory == 2 * 1024 * 1024 * 1048576'
+check "nor undo a live resize" info crashing '.cpus == 2'
+check "and it remains pending" saved crashing '.memory == 2 * 1024 * 1024 * 1048576'
 check "a size that can start is applied" recovers_from 48M 48
 
 # ---- defaults ----

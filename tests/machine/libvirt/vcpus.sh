@@ -31,5 +31,6 @@ check "and grows to its maximum" eval 'virsh setmem ram 100M --live --config && 
 says "which is saved in whole blocks" 0 "*<memory unit='KiB'>163840<*" virsh dumpxml --inactive ram
 says "but no further" 1 "*maximum of 160 MiB*" virsh setmem ram 1G --live
 check "shrinking it unplugs the added memory" eval 'virsh setmem ram 32M --live && described ram ".memory == 33554432"'
+check "which can be repeated without a balloon" virsh setmem ram 32M --live
 says "virsh dump points to ferry's command" 1 "*ferry dump*" virsh dump --memory-only web "$work/core"
 finish
