@@ -35,10 +35,10 @@ bool replica_hosts_settle(const struct manager *manager, const struct record_vie
                           const struct machine_entry *entry, struct owner_record *next)
 {
     const struct replica_record *old = &entry->owner.replica;
-    // A stopped machine's earlier replica is only deleted at the next start, and needs protecting
+    // The earlier replica is only deleted once a process uses the disks, so it needs protecting
     // until then.
-    struct replica_record chosen = {.is_new = old->is_new || entry->owner.stage != OWNER_NONE,
-                                    .failover = old->failover};
+    const bool is_in_use = own_disks_expect(view, entry, old->host).is_in_use;
+    struct replica_record chosen = {.is_new = old->is_new || is_in_use, .failover = old->failover};
     if (!replica_hosts_choose(manager, view, entry, &chosen) ||
         (strcmp(chosen.host, old->host) == 0 &&
          (chosen.host[0] || strcmp(chosen.reason, old->reason) == 0)))

@@ -780,7 +780,7 @@ static int encode_rest(enum record_kind kind, const union record_value *value, j
         r = json_object_set_new(object, "replica", encode_fields(replication_fields, value));
     if (!r && kind == RECORD_OWNER &&
         (value->owner.replica.host[0] || value->owner.replica.reason[0] ||
-         value->owner.replica.failover.epoch))
+         value->owner.replica.is_new || value->owner.replica.failover.epoch))
         r = json_object_set_new(object, "replica",
                                 encode_fields(replica_fields, &value->owner.replica));
     const struct disk_record *disks = disks_of(kind, (union record_value *)(uintptr_t)value);

@@ -377,7 +377,6 @@ json_t *replica_describe_job(const struct machine_entry *entry, const char *text
         {"expected", disk_expectation_to_json(expected)},
         {"directory", json_sprintf("%s/" REPLICA_DIRECTORY "/%s", pool, entry->uuid)},
         {0}});
-    json_object_set_new(job, "failover", replica_describe_failover(&entry->owner));
     if (!job && !err->code)
         error_set(err, ENOMEM, "out of memory");
     return job;

@@ -57,10 +57,10 @@ static int managed_disk_compare_bindings(const struct disk_config *disk, struct 
     if (!now.image || (!is_replaced && now.size && now.size >= bound.size))
         return 0;
     return error_set(err, ESTALE,
-                     "disk%u was %s by another program. Put the original back, or stop the machine "
-                     "and run `ferry start --from-replica`. To overwrite the replica, run `ferry "
-                     "start --force`",
-                     disk->number, is_replaced ? "replaced" : "truncated");
+                     "disk%u was %s by another program. %s the machine and run `ferry start "
+                     "--from-replica`. To overwrite the replica, run `ferry start --force`",
+                     disk->number, is_replaced ? "replaced" : "truncated",
+                     bound.size == UINT64_MAX ? "Stop" : "Put the original back, or stop");
 }
 
 static int managed_disk_check_binding(const struct disk_config *disk, struct error *err)
@@ -232,10 +232,12 @@ static int managed_disk_identify(const struct disk_config *disk,
     struct disk_evidence found;
     enum disk_verdict verdict = managed_disk_judge(disk, expected, is_new, &found);
     const bool forks = verdict == DISK_VERDICT_FORKS, has_label = disk_label_is_set(&found.label);
+    if (!forks && verdict != DISK_VERDICT_CONTINUES)
+        return 0;
     // Don't let an earlier replica's binding reject a file that the user has chosen since.
     if (!expected->is_bound && disk_epoch_unbind(disk->path, err))
         return -err->code;
-    if (found.epoch > epoch || (!forks && (verdict != DISK_VERDICT_CONTINUES || has_label)))
+    if (found.epoch > epoch || (!forks && has_label))
         return 0;
     const struct recorded_disk *known =
         has_label || is_new ? NULL : disk_record_find(&expected->record, disk->number);

@@ -11,6 +11,7 @@ disk=$(machine_field db 'description.disks[0].path[4:]' 3)
 
 # ---- a hot-plug that ferryd didn't record ----
 add_next_disk db 'path: "ssd:late.img", size: 1048576'
+quiet on 3 pause db && quiet on 3 resume db && await machine_is db running 3 # so that the agent has polled
 check "a pending disk isn't part of the running machine" machine_runs_with db '(.description.disks | length) == 2' 3
 require "the process receives the disk" eval 'plug_without_api 2 "$(machine_field db uuid 3)" disk2 | grep result'
 check "the agent records it" await machine_runs_with db '.next == null and (.description.disks | length) == 3' 3

@@ -735,6 +735,23 @@ END_TEST
 
 // ---- failovers ----
 
+// The second run finds one image promoted, as if the first had been killed. With _i, the other one
+// was modified in between.
+START_TEST(a_failover_from_old_copies_can_be_resumed)
+{
+    change(job, "{'expected': {'record': {'list': [{'number': 0, 'uuid': '" DISK "', 'branch': 3}, "
+                "{'number': 1, 'uuid': '" DISK "', 'branch': 3}]}}}");
+    put_file(FIRST, &(struct file){.copy = DISK_COPY_OLD});
+    put_file("@", &(struct file){.copy = DISK_COPY_OLD});
+    ck_assert_int_eq(run_worker(promote, LATER_EPOCH + 1), 0);
+    put_epoch_file("@", &(struct file){.copy = DISK_COPY_OLD});
+    if (_i)
+        ck_assert_int_eq(truncate(scene_path("@"), 2), 0);
+    ck_assert_int_eq(run_worker(promote, LATER_EPOCH + 1), _i ? ENOENT : 0);
+    ck_assert_int_eq(find_mark("@"), _i ? DISK_COPY_OLD : DISK_COPY_UNDECIDED);
+}
+END_TEST
+
 static const struct {
     int result;
     const char *job;
@@ -897,6 +914,7 @@ int main(void)
     tcase_add_test(tests, a_replica_without_variables_leaves_the_file_alone);
     tcase_add_test(tests, oversized_variables_are_rejected);
     tcase_add_loop_test(tests, old_copies_are_only_adopted_with_their_variables, 0, 2);
+    tcase_add_loop_test(tests, a_failover_from_old_copies_can_be_resumed, 0, 2);
     tcase_add_loop_test(tests, a_failover_needs_every_disk_from_the_expected_epoch, 0,
                         COUNT(promotions));
     tcase_add_loop_test(tests, a_noted_time_only_applies_to_the_state_that_was_exact, 0, 2);

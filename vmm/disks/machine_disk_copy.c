@@ -27,7 +27,10 @@ int machine_disk_check_length(struct machine *m, unsigned index, struct error *e
     if (disk->is_qcow2 || fstat(m->lock_fds[index], &st) != 0 || !S_ISREG(st.st_mode) ||
         (uint64_t)st.st_size >= m->disks[index]->size)
         return 0;
-    return error_set(err, ESTALE, "disk%u was truncated by another program", disk->number);
+    return error_set(err, ESTALE,
+                     "disk%u was truncated by another program. Stop the machine, and recover the "
+                     "disk from a replica, snapshot or backup",
+                     disk->number);
 }
 
 void machine_disk_track(struct machine *m, unsigned index, struct block_changes *changes,

@@ -234,10 +234,11 @@ int api_vm_device_add(struct api_call *call)
     if (!r)
         return device_follow(call, &change, device_edit_plugged);
     if (is_sent && r != -EREMOTEIO) // the agent records the device if the process has it
-        return error_set(&call->err, -r,
-                         "the machine's host didn't confirm that %s was plugged in, but the device "
-                         "was saved for the next start. To check, run: ferry info %s",
-                         change.id, api_text(call, "name"));
+        return api_refuse(call, EIO,
+                          "cannot confirm that %s was plugged in, because the machine or its host "
+                          "didn't respond. The device was saved for the next start. To check, run: "
+                          "ferry info %s",
+                          change.id, api_text(call, "name"));
     const struct error refusal = call->err;
     device_edit_record(call, &change, device_edit_remove);
     call->err = refusal;

@@ -171,6 +171,7 @@ int record_device_plug(const struct runtime_dir *dir, struct control_client *cli
                                       err);
     if (r)
         return r;
-    return device.config.disk_count ? plug_disk(client, &device.config, err)
-                                    : device_call_add_net(client, &device.config, 0, err);
+    r = device.config.disk_count ? plug_disk(client, &device.config, err)
+                                 : device_call_add_net(client, &device.config, 0, err);
+    return r == -ETIMEDOUT ? -ECONNRESET : r;
 }

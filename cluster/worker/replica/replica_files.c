@@ -97,11 +97,13 @@ static bool replica_files_match(const json_t *state, const struct uuid *machine,
                                 bool may_be_promoted)
 {
     const bool is_promoted = may_be_promoted && json_field_number(state, "promoted");
+    const bool is_adopted = may_be_promoted && json_field_flag(state, "adopted");
     const json_t *image;
     size_t i;
     json_array_foreach (json_object_get(state, "images"), i, image)
         if (!replica_image_is_marked(image, machine, DISK_COPY_REPLICA) &&
-            !(is_promoted && replica_image_is_marked(image, machine, DISK_COPY_UNDECIDED)))
+            !(is_promoted && replica_image_is_marked(image, machine, DISK_COPY_UNDECIDED)) &&
+            !(is_adopted && replica_image_is_old_copy(image, machine)))
             return false;
     return state;
 }
@@ -711,35 +713,22 @@ static int replica_files_install_variables(const struct replica_files *replica, 
     return replica_files_fail(replica_files_copy(from, to) ?: sync_directory_of(path), err);
 }
 
-// If the holder was lost before its first update, the copies that it left here become the replica.
-static int replica_files_adopt_without_sender(struct replica_files *replica, struct error *err)
-{
-    const json_t *image;
-    size_t i;
-    if (replica_files_match(replica->state, &replica->config.uuid, true))
-        return 0;
-    json_decrefp(&replica->state);
-    replica->begun = replica_images_describe_recorded(replica);
-    if (replica_files_fail(replica_files_adopt_old_copies(replica), err) ||
-        replica_files_check_complete(replica->state, &replica->config, replica->job, err))
-        return -err->code;
-    json_array_foreach (json_object_get(replica->begun, "images"), i, image) {
-        auto_close int fd = replica_image_open(replica, image, err);
-        if (fd < 0)
-            return fd;
-    }
-    return 0;
-}
-
 int replica_files_promote(const json_t *job, uint64_t *time_ms, bool *is_modified,
                           struct error *err)
 {
     struct replica_files replica;
     const json_t *image;
     size_t i;
-    if (replica_files_open(&replica, job, err) ||
-        replica_files_adopt_without_sender(&replica, err) ||
-        replica_files_check_complete(replica.state, &replica.config, job, err))
+    if (replica_files_open(&replica, job, err))
+        return -err->code;
+    // If the holder was lost before its first update, the copies that it left here are the replica.
+    if (!replica_files_match(replica.state, &replica.config.uuid, true)) {
+        json_decrefp(&replica.state);
+        replica.begun = replica_images_describe_recorded(&replica);
+        if (replica_files_fail(replica_files_adopt_old_copies(&replica), err))
+            return -err->code;
+    }
+    if (replica_files_check_complete(replica.state, &replica.config, job, err))
         return -err->code;
     *time_ms = replica_files_find_time(job, replica.state);
     *is_modified = replica_files_are_modified(replica.state);

@@ -73,6 +73,14 @@ bool replica_image_is_marked(const json_t *image, const struct uuid *machine, en
            strcmp(uuid_format(&found.label.uuid, uuid), json_field_text(image, "uuid")) == 0;
 }
 
+bool replica_image_is_old_copy(const json_t *image, const struct uuid *machine)
+{
+    struct disk_evidence found;
+    disk_epoch_examine(json_field_text(image, "path"), &found);
+    return replica_image_is_marked(image, machine, DISK_COPY_OLD) &&
+           disk_rules_state_of_copy(found.change) == DISK_STATE_OLD;
+}
+
 static bool replica_image_is_unmarked(const struct disk_evidence *found, const struct uuid *machine)
 {
     return found->status == DISK_EVIDENCE_CLAIMED && !found->copy &&
@@ -130,8 +138,8 @@ json_t *replica_images_find_old_copies(const struct replica_files *replica)
         json_array_append_new(images, json_pack("{s:s, s:s}", "path", found.disk->path, "uuid",
                                                 json_field_text(image, "uuid")));
     }
-    return json_pack("{s:O, s:I, s:I}", "images", images, "epoch", (json_int_t)epoch, "time_ms",
-                     (json_int_t)time_ms);
+    return json_pack("{s:b, s:O, s:I, s:I}", "adopted", true, "images", images, "epoch",
+                     (json_int_t)epoch, "time_ms", (json_int_t)time_ms);
 }
 
 // ---- taking over a path ----

@@ -6,6 +6,8 @@
 
 // Whether an entry of a state's "images" describes a file that has this mark.
 bool replica_image_is_marked(const json_t *image, const struct uuid *machine, enum disk_copy copy);
+// Whether such an entry describes an old copy that nothing has written to.
+bool replica_image_is_old_copy(const json_t *image, const struct uuid *machine);
 // Returns a new request for replica_files_begin() that describes the disks as the cluster last
 // recorded them, for use when there's no sender.
 json_t *replica_images_describe_recorded(const struct replica_files *replica);
