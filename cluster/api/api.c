@@ -34,7 +34,7 @@ struct job {
     struct api_caller caller; // a copy, because the connection may end first
     struct control_request *request;
     const char *method;
-    bool is_slow;
+    bool is_slow, is_change;
     json_t *params, *result;
     struct error err;
 };
@@ -449,7 +449,14 @@ static bool is_limited(const struct job *job)
     return is_remote(job) || job->is_slow;
 }
 
-// One remote caller gets half of the threads, because some methods take a minute.
+// A slow change can wait a minute for a guest, so it must not take the threads of queries.
+static bool is_same_queue(const struct job *a, const struct job *b)
+{
+    return is_remote(a) == is_remote(b) && a->is_slow == b->is_slow &&
+           (!a->is_slow || a->is_change == b->is_change);
+}
+
+// One remote caller gets half of a queue's threads.
 static bool may_begin(const struct api_jobs *jobs, const struct job *job)
 {
     const struct job *other;
@@ -457,10 +464,10 @@ static bool may_begin(const struct api_jobs *jobs, const struct job *job)
     if (!is_limited(job))
         return true;
     TAILQ_FOREACH (other, &jobs->limited, link) {
-        count += is_remote(other) == is_remote(job);
-        own += is_same_caller(&other->caller, &job->caller);
+        count += is_same_queue(other, job);
+        own += is_same_queue(other, job) && is_same_caller(&other->caller, &job->caller);
     }
-    return count < API_REMOTE_THREADS && (!is_remote(job) || own < API_REMOTE_THREADS / 2);
+    return count < API_QUEUE_THREADS && (!is_remote(job) || own < API_QUEUE_THREADS / 2);
 }
 
 static void begin_job(struct job *job)
@@ -529,6 +536,7 @@ static bool api_dispatch(void *opaque, const char *name, struct control_request 
         .request = request,
         .method = method->name,
         .is_slow = method->slow,
+        .is_change = api_method_changes(method),
         // This is a copy, because Jansson's reference counts aren't thread-safe.
         .params = json_deep_copy(params),
     };

@@ -20,11 +20,12 @@
 
 enum {
     API_CALLER_NAME_SIZE = TLS_NAME_SIZE + 32,
-    // The limit of concurrent requests from other hosts, which may wait for the store or a
-    // machine's host. libuv gets twice as many threads, because the cluster itself needs some, for
+    // Requests may wait for the store or for a machine, so each kind has a queue with this many
+    // threads: slow queries and slow changes, both local and remote, and quick remote requests.
+    API_QUEUE_THREADS = 4,
+    // Another share of libuv's threads is for quick local requests and for the cluster itself, for
     // example to connect its members.
-    API_REMOTE_THREADS = 4,
-    API_THREADS = 2 * API_REMOTE_THREADS,
+    API_THREADS = (5 + 1) * API_QUEUE_THREADS,
 };
 
 // The warning for a host that listens on loopback without certificates.

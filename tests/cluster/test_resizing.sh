@@ -66,6 +66,16 @@ says "a larger snapshot is rejected" 1 "*ferry set acme/web --cpus 3 --memory 32
 quiet on 1 cluster tenant set acme --cpus 6
 says "the tenant is told how to clone it" 1 "*--disks-only*" as ada clone web/large
 check "it's restored once the machine has grown" eval 'quiet as ada set web --cpus 3 && quiet on 1 restore acme/web large --yes'
+await press acme/web k
+waiting=
+for _ in 1 2 3 4; do
+    on 1 set acme/web --cpus 1 --timeout 60s >/dev/null 2>&1 &
+    waiting="$waiting $!"
+    sleep 0.3
+done
+check "resizes that wait for a guest don't hold up queries" eval "quiet on 1 info acme/web && kill -0 $waiting"
+await press acme/web r
+wait $waiting
 remove acme/web
 
 # ---- memory and capacity: each host has 512 MiB ----
