@@ -340,16 +340,23 @@ static int live_resize_set_balloon(struct control_client *machine, uint64_t byte
 }
 
 // Polls, because the connection belongs to the caller, who may not want events on it.
-static int live_resize_await(struct control_client *machine, const char *resource,
+static int live_resize_await(const struct live_resize *resize, struct control_client *machine,
                              const struct size_change *change, struct retry retry, uint64_t *actual,
                              struct error *err)
 {
     json_auto_t *status = NULL;
+    const char *resource = change == &resize->memory ? "memory" : "cpus";
+    bool was_requested = resize->dir; // a cluster's agent may not have sent the request yet
     *actual = change->previous;
     while (change->target) {
         if (live_resize_ask(machine, "resize", &status, err))
             return -err->code;
         *actual = live_resize_actual(status, resource);
+        const bool is_requested =
+            json_field_number(json_object_get(status, resource), "requested") == change->target;
+        if (was_requested && !is_requested)
+            return error_set(err, ECANCELED, "another request changed the machine's size");
+        was_requested = is_requested;
         if (*actual == change->target || !retry_pause(&retry))
             break;
     }
@@ -368,7 +375,7 @@ static int live_resize_await_memory(const struct live_resize *resize,
     const bool deflates = !unplugs && !resize->needs_balloon &&
                           (memory->target || memory->wanted >= memory->previous);
     if ((resize->has_balloon && deflates && live_resize_set_balloon(machine, UINT64_MAX, err)) ||
-        live_resize_await(machine, "memory", memory, retry, actual, err))
+        live_resize_await(resize, machine, memory, retry, actual, err))
         return -err->code;
     if (!resize->needs_balloon || !resize->has_balloon || (unplugs && *actual != memory->target))
         return 0;
@@ -413,7 +420,7 @@ int live_resize_finish(struct live_resize *resize, struct control_client *machin
     retry.longest_pause_ns = LONGEST_PAUSE_MS * NSEC_PER_MSEC;
     uint64_t cpus = 0, memory = 0;
     if (live_resize_await_memory(resize, machine, retry, &memory, err) ||
-        live_resize_await(machine, "cpus", &resize->cpus, retry, &cpus, err))
+        live_resize_await(resize, machine, &resize->cpus, retry, &cpus, err))
         return -err->code;
     json_t *memory_outcome =
         live_resize_confirm(resize, &resize->memory, memory, retry.deadline_ns);

@@ -54,7 +54,8 @@ int live_resize_request(struct control_client *machine, uint64_t cpus, uint64_t 
                         int timeout_ms, struct error *err);
 
 // Adjusts the balloon, and waits for the guest to reach the targets and bring them online. A guest
-// that falls short isn't an error, and the request stays in effect. The caller owns *outcome:
+// that falls short isn't an error, and the request stays in effect. Fails with -ECANCELED if
+// another request replaces this one. The caller owns *outcome:
 //
 //   {"cpus"?: CHANGE, "memory"?: CHANGE}
 //   CHANGE = {"wanted": N, "previous": N, "actual": N, "reached": BOOL, "deferred"?: REASON,

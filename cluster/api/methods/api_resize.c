@@ -176,6 +176,8 @@ int api_resize_await(struct api_call *call)
     json_t *outcome = NULL;
     api_resize_await_agent(call);
     if (live_resize_finish(&call->resize->plan, call->resize->machine, &outcome, &call->err)) {
+        if (call->err.code == ECANCELED)
+            return api_blame_caller(call, -ECANCELED);
         log_info("cannot confirm the new size of '%s': %s", call->resize->name, call->err.message);
         return api_refuse(call, EIO,
                           "the new size was saved, but the machine didn't confirm it, probably "

@@ -48,12 +48,10 @@ static uint64_t statistics_vcpu_time(const json_t *stats, unsigned index)
     return json_field_number(json_array_get(json_object_get(stats, "vcpus"), index), "cpu_ns");
 }
 
+// As in libvirt, this covers the whole process, so it doesn't drop when a vCPU is removed.
 static uint64_t statistics_cpu_time(const json_t *stats)
 {
-    uint64_t sum = 0;
-    for (unsigned i = 0; i < MACHINE_CPUS_LIMIT; i++)
-        sum += statistics_vcpu_time(stats, i);
-    return sum;
+    return json_field_number(json_object_get(stats, "process"), "cpu_ns");
 }
 
 static uint64_t statistics_memory(const struct domain *domain, const json_t *stats)
@@ -391,7 +389,7 @@ static int statistics_get_all(struct libvirt_call *call)
 
 const struct libvirt_procedure libvirt_statistics_procedures[] = {
     {16, "DomainGetInfo", "D", .on_domain = statistics_get_info,
-     .note = "CPU time covers vCPUs only"},
+     .note = "CPU time covers the whole process"},
     {20, "DomainGetVcpus", "Duu", .on_domain = statistics_get_vcpus, .live = true,
      .note = "reports the process's CPU affinity"},
     {159, "DomainMemoryStats", "Duf", .on_domain = statistics_get_memory, .live = true,

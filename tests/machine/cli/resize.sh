@@ -46,6 +46,10 @@ says "falling short is an error that doesn't stop other changes" 1 "*1 CPU: save
 check "the change is saved anyway" saved deaf '.cpus == 1'
 says "ferry info shows both sizes" 0 "*Requested: 1 CPU,*Actual: *2 CPUs*" ferry info deaf
 check "the request can be withdrawn" eval 'ferry set deaf --cpus 2 && info deaf ".size.cpus.requested == 2"'
+withdraw_later() { await info deaf ".size.cpus.requested == 1" >/dev/null && ferry set deaf --cpus 2 >/dev/null; }
+withdraw_later &
+says "which ends another command's wait" 1 "*another request changed*" ferry set deaf --cpus 1 --timeout 60s
+wait $!
 ferry set deaf --cpus 1 --timeout 10ms >/dev/null 2>&1
 check "even by growth that is deferred" eval 'ferry set deaf --cpus 40 | grep "next start" && info deaf ".size.cpus.requested == 2"'
 
