@@ -113,7 +113,6 @@ static int replica_driver_assign(struct agent_driver *driver, const struct machi
                                               json_object_get(job, "disk_count"))) ||
         json_object_update(job, key) || json_object_set(job, "key", key))
         return error_set(err, ENOMEM, "out of memory");
-    json_object_set_new(job, "failover", replica_describe_failover(owner));
     if (sends && owner->stage == OWNER_NONE)
         json_object_set_new(
             job, "storage",

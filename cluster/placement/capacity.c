@@ -60,7 +60,8 @@ static const char *capacity_find_bond(const struct placement *p, const struct kn
     if (m->tie)
         return placement_word_text(p, m->tie);
     if ((m->replica_on ?: m->disks_on) == host->word)
-        return "its disks are only on this host";
+        return m->replica_on ? "its replica is the only copy of its disks that's available"
+                             : "its disks are only on this host";
     if (m->traits.no_ha)
         return "it uses --no-ha";
     return m->traits.is_unbounded ? "its host hasn't yet confirmed that it can fail over" : NULL;

@@ -118,6 +118,11 @@ int replica_check_reachable(const struct record_view *view, const struct machine
     if (!host || !host->status.mod || host->status.fenced)
         return error_set(err, EBUSY, "the replica of '%s' is on host '%s', which is down", name,
                          replica);
+    if (host->host.draining && !own_disks_are_drained(host))
+        return error_set(err, EBUSY,
+                         "the replica of '%s' is on host '%s', which was shut down and hasn't "
+                         "rejoined the cluster yet",
+                         name, replica);
     if (host->host.draining)
         return error_set(err, EBUSY,
                          "the replica of '%s' is on host '%s', which is drained. First run: ferry "
@@ -265,7 +270,10 @@ int replica_check(const struct record_view *view, const struct machine_entry *en
 const char *replica_find_obstacle(const struct record_view *view, const struct owner_record *owner)
 {
     const struct host_entry *host = record_view_host(view, owner->replica.host);
-    if (owner->replica.host[0] && (!host || host->status.fenced))
+    if (owner->replica.host[0] && !host)
+        return "its replica's host has left the cluster (choose another with `ferry set "
+               "--replica`)";
+    if (owner->replica.host[0] && host->status.fenced)
         return "its replica's host is down";
     return owner->ran && owner->stage == OWNER_NONE && owner->new_disks
                ? "its replica will only include the new disk after the next start"
@@ -377,6 +385,7 @@ json_t *replica_describe_job(const struct machine_entry *entry, const char *text
         {"expected", disk_expectation_to_json(expected)},
         {"directory", json_sprintf("%s/" REPLICA_DIRECTORY "/%s", pool, entry->uuid)},
         {0}});
+    json_object_set_new(job, "failover", replica_describe_failover(&entry->owner));
     if (!job && !err->code)
         error_set(err, ENOMEM, "out of memory");
     return job;

@@ -20,8 +20,8 @@ check "and the replica receives it" await eval 'test -e "$work/ssd2/late.img" &&
 # ---- turning replication off and on ----
 require "the machine stops" eval 'quiet on 3 stop db && await replica_is db exact h2'
 mv "$work/ssd1/$disk" "$work/original" && truncate -s 8M "$work/ssd1/$disk"
-require "its replica is turned off and on" eval 'quiet on 3 set db --replica off && await machine_field db "replica == null" 3 &&
-    quiet on 3 set db --replica h2'
+is_dropped() { host_store get "ferry/owners/$(machine_field db uuid 3)" | jq -e '(.replica.host // "") == ""'; }
+require "its replica is turned off and on" eval 'quiet on 3 set db --replica off && await is_dropped && quiet on 3 set db --replica h2'
 check "a disk that was replaced in between is reported" await status_warns "'db'.*disk0 was replaced" 3
 check "and doesn't overwrite the replica" cmp "$work/original" "$work/ssd2/$disk"
 mv "$work/original" "$work/ssd1/$disk"
@@ -51,5 +51,18 @@ invariant "with the records from before the migration" await found_records db "$
 host_boot 2
 check "the target becomes the replica's host when it returns" await replica_is db current h2
 check "and keeps its own disks" test -e "$work/ssd2/$disk".lost-*[0-9]
+
+# ---- the same after a failover that lost nothing ----
+wrote=$(records_field db wrote wrote)
+require "the holder shuts down" eval 'quiet on 1 cluster shutdown && power_off 1 && await runs_on db h2'
+quiet on 3 set db --disk ssd:1M 2>/dev/null
+touch "$obstacle"
+host_boot 1
+await hosts_alive_at 3 3 && power_off 2
+require "no update has reached it after its reboot" rm "$obstacle"
+await machine_is db lost 3 && quiet on 3 vm declare-dead db --yes 2>/dev/null
+says "a disk that was added in the meantime is named" 1 "*doesn't include disk3*" on 3 start db --from-replica --yes
+check "without it, the host's own disks can be started" eval 'quiet on 3 set db --remove disk3 && quiet on 3 start db --from-replica --yes'
+invariant "with all of their records" await found_records db "$wrote"
 invariant "no machine ran twice" check_traces
 finish

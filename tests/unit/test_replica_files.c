@@ -733,6 +733,14 @@ START_TEST(old_copies_are_only_adopted_with_their_variables)
 }
 END_TEST
 
+START_TEST(old_copies_are_protected_even_if_a_disk_was_added)
+{
+    put_file(FIRST, &(struct file){.copy = DISK_COPY_OLD});
+    ck_assert_int_eq(run_worker(write_update, LATER_EPOCH), 0);
+    ck_assert(scene_reads(FIRST, "mine"));
+}
+END_TEST
+
 // ---- failovers ----
 
 // The second run finds one image promoted, as if the first had been killed. With _i, the other one
@@ -914,6 +922,7 @@ int main(void)
     tcase_add_test(tests, a_replica_without_variables_leaves_the_file_alone);
     tcase_add_test(tests, oversized_variables_are_rejected);
     tcase_add_loop_test(tests, old_copies_are_only_adopted_with_their_variables, 0, 2);
+    tcase_add_test(tests, old_copies_are_protected_even_if_a_disk_was_added);
     tcase_add_loop_test(tests, a_failover_from_old_copies_can_be_resumed, 0, 2);
     tcase_add_loop_test(tests, a_failover_needs_every_disk_from_the_expected_epoch, 0,
                         COUNT(promotions));

@@ -393,6 +393,12 @@ static int replica_files_demote(struct replica_files *replica, struct error *err
 // log.
 static int replica_files_adopt_old_copies(struct replica_files *replica)
 {
+    const json_t *image;
+    size_t i;
+    json_array_foreach (json_object_get(replica->begun, "images"), i, image)
+        replica_image_mark_if_copied(replica->config.disks[json_field_number(image, "index")].path,
+                                     &replica->config.uuid,
+                                     json_object_get(replica->job, "failover"));
     json_auto_t *state = replica_images_find_old_copies(replica);
     const char *path = replica->config.firmware_vars;
     if (!state)
@@ -647,7 +653,7 @@ static uint64_t replica_files_find_time(const json_t *job, const json_t *state)
 static int replica_files_check_complete(const json_t *state, const struct machine_config *config,
                                         const json_t *job, struct error *err)
 {
-    if (!json_array_size(json_object_get(state, "images")))
+    if (!state)
         return error_set(err, ENOENT, "the replica is incomplete");
     if (json_field_number(state, "epoch") < json_field_number(job, "least_epoch"))
         return error_set(

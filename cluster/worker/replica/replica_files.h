@@ -57,8 +57,8 @@ uint32_t replica_files_digest(int fd, uint64_t length);
 // Read-only files are told apart by their size, and by the digest of this many bytes.
 enum { REPLICA_DIGEST_LENGTH = 1 << 20 };
 
-// Turns the replica into disks that a forced start can claim. If no update has arrived since a
-// migration swapped the hosts' roles, it uses this host's old copies. The job, from
+// Turns the replica into disks that a forced start can claim. If no update has arrived since the
+// hosts swapped roles, it uses this host's old copies. The job, from
 // replica_describe_job(), also needs "epoch" (for the disks' marks) and "least_epoch" (of the
 // replica's state). May be repeated. *time_ms returns the time of that state, and *is_modified
 // whether another program may have written to an image since.

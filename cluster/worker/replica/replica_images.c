@@ -87,17 +87,24 @@ static bool replica_image_is_unmarked(const struct disk_evidence *found, const s
            uuid_equal(&found->machine, machine);
 }
 
-// A failover that lost nothing leaves an old copy, like a migration, unless someone has modified
-// the file since the last update. A file that isn't marked here is kept as a lost disk.
-static void replica_image_mark_if_copied(const char *path, const struct uuid *machine,
-                                         const json_t *failover)
+// Whether a failover that lost nothing left this file, and nobody has modified it since the last
+// update.
+static bool replica_image_was_copied(const char *path, const struct uuid *machine,
+                                     const json_t *failover)
 {
     const uint64_t epoch = json_field_number(failover, "exact_epoch");
     struct disk_evidence found;
     disk_epoch_examine(path, &found);
-    if (epoch && found.epoch == epoch && replica_image_is_unmarked(&found, machine) &&
-        file_stamp_read(path).ctime_ns / NSEC_PER_MSEC <= json_field_number(failover, "time_ms"))
-        managed_disk_mark(path, machine, DISK_COPY_OLD, epoch, &(struct error){0});
+    return epoch && found.epoch == epoch && replica_image_is_unmarked(&found, machine) &&
+           file_stamp_read(path).ctime_ns / NSEC_PER_MSEC <= json_field_number(failover, "time_ms");
+}
+
+void replica_image_mark_if_copied(const char *path, const struct uuid *machine,
+                                  const json_t *failover)
+{
+    if (replica_image_was_copied(path, machine, failover))
+        managed_disk_mark(path, machine, DISK_COPY_OLD, json_field_number(failover, "exact_epoch"),
+                          &(struct error){0});
 }
 
 json_t *replica_images_describe_recorded(const struct replica_files *replica)
@@ -123,21 +130,26 @@ json_t *replica_images_find_old_copies(const struct replica_files *replica)
     const json_t *image;
     uint64_t epoch = 0, time_ms = 0;
     size_t i;
-    json_array_foreach (json_object_get(replica->begun, "images"), i, image)
-        replica_image_mark_if_copied(replica->config.disks[json_field_number(image, "index")].path,
-                                     &replica->config.uuid,
-                                     json_object_get(replica->job, "failover"));
     json_array_foreach (json_object_get(replica->begun, "images"), i, image) {
         struct found_image found;
         replica_image_examine(replica, image, &found);
-        if (found.state != DISK_STATE_OLD || found.evidence.copy != DISK_COPY_OLD ||
-            !replica_image_is_plain(&found) || (i && found.evidence.epoch != epoch))
+        if (!found.exists) // the disk was added later, and the other copies are still consistent
+            continue;
+        const bool is_old = found.state == DISK_STATE_OLD && found.evidence.copy == DISK_COPY_OLD;
+        const bool is_copied = uuid_equal(&found.evidence.label.uuid, &found.label.uuid) &&
+                               found.evidence.label.branch == found.label.branch &&
+                               replica_image_was_copied(found.disk->path, &replica->config.uuid,
+                                                        json_object_get(replica->job, "failover"));
+        if (!(is_old || is_copied) || !replica_image_is_plain(&found) ||
+            (epoch && found.evidence.epoch != epoch))
             return NULL;
         epoch = found.evidence.epoch;
         time_ms = MAX(time_ms, (uint64_t)found.status.st_mtime * 1000);
         json_array_append_new(images, json_pack("{s:s, s:s}", "path", found.disk->path, "uuid",
                                                 json_field_text(image, "uuid")));
     }
+    if (!json_array_size(images))
+        return NULL;
     return json_pack("{s:b, s:O, s:I, s:I}", "adopted", true, "images", images, "epoch",
                      (json_int_t)epoch, "time_ms", (json_int_t)time_ms);
 }

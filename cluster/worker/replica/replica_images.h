@@ -11,8 +11,13 @@ bool replica_image_is_old_copy(const json_t *image, const struct uuid *machine);
 // Returns a new request for replica_files_begin() that describes the disks as the cluster last
 // recorded them, for use when there's no sender.
 json_t *replica_images_describe_recorded(const struct replica_files *replica);
-// Marks the disks from before a lossless failover as old copies. If each disk in the update then
-// has a whole, unchanged old copy, returns a new state that describes them. Otherwise returns NULL.
+// Marks a file as an old copy if a lossless `failover` left it and it's unchanged. A file that
+// isn't marked is later kept as a lost disk.
+void replica_image_mark_if_copied(const char *path, const struct uuid *machine,
+                                  const json_t *failover);
+// If the update's disks that have a file here are all whole, unchanged copies from a migration or a
+// lossless failover, returns a new state that describes them. Otherwise, or if there are none,
+// returns NULL. Doesn't change any files.
 json_t *replica_images_find_old_copies(const struct replica_files *replica);
 // Opens and locks the image for an entry of the update's "images", after making sure that the file
 // at its path belongs to the replica. Returns a descriptor, or -errno with a message.
