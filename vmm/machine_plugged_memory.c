@@ -232,7 +232,8 @@ void machine_plugged_memory_request(struct machine *m, uint64_t bytes)
     if (!m->memory_device)
         return;
     // The balloon holds a fixed amount, which the guest would lose on top of the unplugged blocks.
-    if (m->balloon && bytes < m->config.memory)
+    // It would also keep a restored guest from growing to its full size.
+    if (m->balloon && bytes != m->config.memory)
         virtio_balloon_set_target(m->balloon, 0);
     virtio_mem_request(m->memory_device, bytes - m->config.boot_size.memory);
     plugged_memory_update_config(m);

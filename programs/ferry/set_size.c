@@ -39,11 +39,10 @@ int set_size_plan(const struct set_options *o, struct control_client *machine, b
         return 0;
     // Only a cluster names machines by their UUID, and it would undo a size that it didn't reserve.
     if (uuid_parse(resize->name, &(struct uuid){0}) == 0)
-        return error_set(
-            err, EPERM,
-            "cannot resize '%s' directly, because it belongs to a cluster. Use the machine's "
-            "name once ferryd is running and has quorum",
-            resize->name);
+        return error_set(err, EPERM,
+                         "cannot resize '%s' directly, because it belongs to a cluster. Use `ferry "
+                         "vm set`, which needs ferryd to be running and to have quorum",
+                         resize->name);
     const int r = live_resize_plan(resize, machine, err);
     const bool is_memory = resize->memory.deferred.code;
     const struct size_change *change = is_memory ? &resize->memory : &resize->cpus;

@@ -74,6 +74,9 @@ says "it can give up less" 0 "*effective now" ferry set busy --memory 52M
 says "and then the rest" 0 "*effective now" ferry set busy --memory 48M
 ferry balloon busy 32M >/dev/null
 says "an excessive request can be relaxed" 1 "*40 MiB: saved, but still in progress*" ferry set busy --memory 40M --timeout 10ms
+require "a ballooned machine can grow" eval 'run soft "balloon size=16M" --balloon --memory 64M --resizable && ferry balloon soft 48M'
+ask soft '{"id": 1, "method": "resize", "params": {"memory": 201326592}}' >/dev/null # as a cluster's agent does after a restore
+check "which empties the balloon" info soft '.balloon.target_bytes == .balloon.size_bytes'
 require "a guest stops sending statistics" run mute "balloon size=16M available=1 mute=1" --balloon --memory 64M
 await info mute .balloon.statistics.available_bytes
 says "so a shrink is deferred" 0 "*next start*didn't report its available memory*" ferry set mute --memory 56M
