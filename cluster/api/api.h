@@ -20,12 +20,13 @@
 
 enum {
     API_CALLER_NAME_SIZE = TLS_NAME_SIZE + 32,
-    // Requests may wait for the store or for a machine, so each kind has a queue with this many
+    // Requests may wait for the store or for a machine, so each kind has a queue with its own
     // threads: slow queries and slow changes, both local and remote, and quick remote requests.
+    API_QUEUES = 5,
     API_QUEUE_THREADS = 4,
     // Another share of libuv's threads is for quick local requests and for the cluster itself, for
     // example to connect its members.
-    API_THREADS = (5 + 1) * API_QUEUE_THREADS,
+    API_THREADS = (API_QUEUES + 1) * API_QUEUE_THREADS,
 };
 
 // The warning for a host that listens on loopback without certificates.

@@ -35,7 +35,7 @@ bool replica_hosts_settle(const struct manager *manager, const struct record_vie
                           const struct machine_entry *entry, struct owner_record *next)
 {
     const struct replica_record *old = &entry->owner.replica;
-    // The earlier replica is only deleted once a process uses the disks, so it needs protecting
+    // The earlier replica is only deleted once a process uses the disks, so it must be protected
     // until then.
     const bool is_in_use = own_disks_expect(view, entry, old->host).is_in_use;
     struct replica_record chosen = {.is_new = old->is_new || is_in_use, .failover = old->failover};

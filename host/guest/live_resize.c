@@ -179,7 +179,8 @@ static int live_resize_check_available(struct live_resize *resize, struct contro
     return 0;
 }
 
-// Otherwise the guest could still finish an earlier shrink after the user has asked for more.
+// If growth is deferred, requests the current size, so that the guest doesn't finish an earlier
+// shrink after the user has asked for more.
 static void live_resize_withdraw_shrink(struct size_change *change, const json_t *status)
 {
     if (!change->target && change->wanted > change->previous &&
@@ -190,7 +191,7 @@ static void live_resize_withdraw_shrink(struct size_change *change, const json_t
 static void live_resize_defer_paused(struct size_change *change)
 {
     if (!change->wanted || change->wanted == change->previous ||
-        (change->deferred.code && !change->target))
+        (change->deferred.code && (!change->target || change->wanted > change->previous)))
         return;
     change->target = 0;
     error_set(&change->deferred, EAGAIN, "the machine is paused");
@@ -355,7 +356,10 @@ static int live_resize_await(const struct live_resize *resize, struct control_cl
         const bool is_requested =
             json_field_number(json_object_get(status, resource), "requested") == change->target;
         if (was_requested && !is_requested)
-            return error_set(err, ECANCELED, "another request changed the machine's size");
+            return error_set(err, ECANCELED,
+                             "another request changed the size of '%s' before this one finished. "
+                             "To check the result, run: ferry info %s",
+                             resize->name, resize->name);
         was_requested = is_requested;
         if (*actual == change->target || !retry_pause(&retry))
             break;

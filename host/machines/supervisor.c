@@ -248,8 +248,12 @@ void supervisor_choose_size(struct machine_config *config)
     char *previous = getenv(PREVIOUS_SIZE);
     if (!previous || !attempt || attempt % 2)
         return;
-    config->cpus = (unsigned)strtoul(previous, &previous, 10);
-    config->memory = strtoull(previous, NULL, 10);
+    const unsigned cpus = (unsigned)strtoul(previous, &previous, 10);
+    const uint64_t memory = strtoull(previous, NULL, 10);
+    if (cpus != config->cpus || memory != config->memory)
+        syslog(LOG_DAEMON | LOG_WARNING, "restarting '%s' with its previous size", config->name);
+    config->cpus = cpus;
+    config->memory = memory;
     machine_size_trim_cpu_time(config, machine_size_possible_cpus(config));
 }
 

@@ -25,6 +25,9 @@ require "its replica is turned off and on" eval 'quiet on 3 set db --replica off
 check "a disk that was replaced in between is reported" await status_warns "'db'.*disk0 was replaced" 3
 check "and doesn't overwrite the replica" cmp "$work/original" "$work/ssd2/$disk"
 mv "$work/original" "$work/ssd1/$disk"
+truncate -s 1M "$work/ssd1/existing.img" && quiet on 3 set db --disk ssd:existing.img 2>/dev/null
+says "a failover is rejected while the replica is missing an attached file" 1 "*doesn't include disk3*" on 3 start db --from-replica --yes
+quiet on 3 set db --remove disk3 2>/dev/null
 require "the original is accepted again" eval 'quiet on 3 start db && await replica_is db current h2'
 
 # ---- a live migration of a truncated disk ----
@@ -43,7 +46,8 @@ obstacle=$work/ssd1/.replicas/$(machine_field db uuid 3) # a file there keeps th
 mkdir -p "${obstacle%/*}" && touch "$obstacle"
 require "the machine migrates to its replica's host" quiet on 3 migrate db h2
 power_off 2
-require "no update has reached the source" rm "$obstacle"
+unblock_untouched() { rm "$obstacle" && [ -z "$(find "$work/ssd1/.replicas" -name state)" ]; }
+require "no update has reached the source" unblock_untouched
 await machine_is db lost 3 && quiet on 3 vm declare-dead db --yes 2>/dev/null
 says "the source's old copies aren't used automatically" 0 "*--from-replica*" on 3 vm ls
 says "but a user can start them" 0 "*will lose all writes*" on 3 start db --from-replica --yes
@@ -59,7 +63,7 @@ quiet on 3 set db --disk ssd:1M 2>/dev/null
 touch "$obstacle"
 host_boot 1
 await hosts_alive_at 3 3 && power_off 2
-require "no update has reached it after its reboot" rm "$obstacle"
+require "no update has reached it after its reboot" unblock_untouched
 await machine_is db lost 3 && quiet on 3 vm declare-dead db --yes 2>/dev/null
 says "a disk that was added in the meantime is named" 1 "*doesn't include disk3*" on 3 start db --from-replica --yes
 check "without it, the host's own disks can be started" eval 'quiet on 3 set db --remove disk3 && quiet on 3 start db --from-replica --yes'

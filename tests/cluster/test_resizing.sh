@@ -73,6 +73,7 @@ for _ in 1 2 3 4; do
     waiting="$waiting $!"
     sleep 0.3
 done
+await machine_runs_with acme/web '.next.cpus == 1'
 check "resizes that wait for a guest don't hold up queries" eval "quiet on 1 info acme/web && kill -0 $waiting"
 await press acme/web r
 wait $waiting

@@ -741,14 +741,42 @@ START_TEST(old_copies_are_protected_even_if_a_disk_was_added)
 }
 END_TEST
 
+START_TEST(old_copies_are_protected_after_an_interrupted_takeover)
+{
+    put_file(FIRST, &(struct file){.copy = DISK_COPY_OLD});
+    put_file("@", &(struct file){.copy = DISK_COPY_OLD});
+    ck_assert_int_eq(run_worker(begin_update, LATER_EPOCH), 0);
+    put_epoch_file("@", &(struct file){.copy = DISK_COPY_OLD});
+    ck_assert_int_eq(run_worker(write_update, LATER_EPOCH), 0);
+    ck_assert(scene_reads(FIRST, "mine") && scene_reads("@", "mine"));
+}
+END_TEST
+
 // ---- failovers ----
+
+static void record_both_disks(void)
+{
+    change(job, "{'expected': {'record': {'list': [{'number': 0, 'uuid': '" DISK "', 'branch': 3}, "
+                "{'number': 1, 'uuid': '" DISK "', 'branch': 3}]}}}");
+}
+
+START_TEST(a_rejected_failover_leaves_the_earlier_disks_unmarked)
+{
+    record_both_disks();
+    change(job, "{'failover': " EXACT_FAILOVER "}");
+    put_file(FIRST, &(struct file){0});
+    ck_assert_int_eq(run_worker(promote, LATER_EPOCH + 1), ENOENT);
+    ck_assert_int_eq(find_mark(FIRST), DISK_COPY_NONE);
+    put_file("@", &(struct file){0});
+    ck_assert_int_eq(run_worker(promote, LATER_EPOCH + 1), 0);
+}
+END_TEST
 
 // The second run finds one image promoted, as if the first had been killed. With _i, the other one
 // was modified in between.
 START_TEST(a_failover_from_old_copies_can_be_resumed)
 {
-    change(job, "{'expected': {'record': {'list': [{'number': 0, 'uuid': '" DISK "', 'branch': 3}, "
-                "{'number': 1, 'uuid': '" DISK "', 'branch': 3}]}}}");
+    record_both_disks();
     put_file(FIRST, &(struct file){.copy = DISK_COPY_OLD});
     put_file("@", &(struct file){.copy = DISK_COPY_OLD});
     ck_assert_int_eq(run_worker(promote, LATER_EPOCH + 1), 0);
@@ -767,6 +795,7 @@ static const struct {
     {0, "{'least_epoch': 5}"},
     {ESTALE, "{'least_epoch': 6}"},
     {ENOENT, "{'copied': 3}"},
+    {ENOENT, "{'new_disks': 2}"}, // an existing file that was attached on the holder
 };
 
 START_TEST(a_failover_needs_every_disk_from_the_expected_epoch)
@@ -923,6 +952,8 @@ int main(void)
     tcase_add_test(tests, oversized_variables_are_rejected);
     tcase_add_loop_test(tests, old_copies_are_only_adopted_with_their_variables, 0, 2);
     tcase_add_test(tests, old_copies_are_protected_even_if_a_disk_was_added);
+    tcase_add_test(tests, old_copies_are_protected_after_an_interrupted_takeover);
+    tcase_add_test(tests, a_rejected_failover_leaves_the_earlier_disks_unmarked);
     tcase_add_loop_test(tests, a_failover_from_old_copies_can_be_resumed, 0, 2);
     tcase_add_loop_test(tests, a_failover_needs_every_disk_from_the_expected_epoch, 0,
                         COUNT(promotions));

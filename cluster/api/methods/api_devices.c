@@ -226,14 +226,14 @@ int api_vm_device_add(struct api_call *call)
     // The machine's host finds the device in the record, and opens its files.
     struct control_client *client = NULL;
     r = reach_control(call, &client);
-    const bool is_sent = r == 0;
-    if (is_sent)
+    const bool is_connected = r == 0;
+    if (is_connected)
         r = control_client_call(client, "device.add", json_pack("{s:s}", "id", change.id), NULL, 0,
                                 API_DEVICE_SECONDS * 1000, NULL, &call->err);
     control_client_close(client);
     if (!r)
         return device_follow(call, &change, device_edit_plugged);
-    if (is_sent && r != -EREMOTEIO) // the agent records the device if the process has it
+    if (is_connected && r != -EREMOTEIO) // the agent records the device if the process has it
         return api_refuse(call, EIO,
                           "cannot confirm that %s was plugged in, because the machine or its host "
                           "didn't respond. The device was saved for the next start. To check, run: "

@@ -97,13 +97,14 @@ static bool replica_files_match(const json_t *state, const struct uuid *machine,
                                 bool may_be_promoted)
 {
     const bool is_promoted = may_be_promoted && json_field_number(state, "promoted");
-    const bool is_adopted = may_be_promoted && json_field_flag(state, "adopted");
+    const bool is_adopted = json_field_flag(state, "adopted");
     const json_t *image;
     size_t i;
     json_array_foreach (json_object_get(state, "images"), i, image)
         if (!replica_image_is_marked(image, machine, DISK_COPY_REPLICA) &&
             !(is_promoted && replica_image_is_marked(image, machine, DISK_COPY_UNDECIDED)) &&
-            !(is_adopted && replica_image_is_old_copy(image, machine)))
+            !(is_adopted &&
+              replica_image_is_old_copy(image, machine, json_field_number(state, "epoch"))))
             return false;
     return state;
 }
@@ -393,12 +394,6 @@ static int replica_files_demote(struct replica_files *replica, struct error *err
 // log.
 static int replica_files_adopt_old_copies(struct replica_files *replica)
 {
-    const json_t *image;
-    size_t i;
-    json_array_foreach (json_object_get(replica->begun, "images"), i, image)
-        replica_image_mark_if_copied(replica->config.disks[json_field_number(image, "index")].path,
-                                     &replica->config.uuid,
-                                     json_object_get(replica->job, "failover"));
     json_auto_t *state = replica_images_find_old_copies(replica);
     const char *path = replica->config.firmware_vars;
     if (!state)
@@ -501,6 +496,8 @@ int replica_files_begin(struct replica_files *replica, json_t *request, json_t *
         return -err->code;
     // Opening an image may take over another file, after which the state is stale, too.
     int r = replica_files_drop_stale_state(replica);
+    if (!r && !replica->state && replica_images_mark_copied(replica, err))
+        return -err->code;
     if (!r && !replica->state)
         r = replica_files_adopt_old_copies(replica);
     if (!r && replica_files_open_update(replica, &missing, err))
@@ -650,6 +647,19 @@ static uint64_t replica_files_find_time(const json_t *job, const json_t *state)
 
 // ---- failover ----
 
+// Whether a start would find the disk with this index, or be able to create it.
+static bool replica_files_have_disk(const json_t *state, const struct disk_config *disk,
+                                    unsigned index, const json_t *job)
+{
+    if (json_field_number(job, "copied") >> index & 1)
+        return json_list_find(json_object_get(state, "images"), "path", disk->path);
+    const bool must_exist =
+        disk->read_only
+            ? json_list_has(json_object_get(job, "files"), disk->path)
+            : json_field_number(job, "new_disks") >> index & 1 && !disk->size && !disk->base;
+    return !must_exist || access(disk->path, F_OK) == 0;
+}
+
 static int replica_files_check_complete(const json_t *state, const struct machine_config *config,
                                         const json_t *job, struct error *err)
 {
@@ -661,8 +671,7 @@ static int replica_files_check_complete(const json_t *state, const struct machin
             "the replica is older than the cluster expected. To use it anyway, stop the "
             "machine and run `ferry start --from-replica`");
     for (unsigned i = 0; i < config->disk_count; i++)
-        if (json_field_number(job, "copied") >> i & 1 &&
-            !json_list_find(json_object_get(state, "images"), "path", config->disks[i].path))
+        if (!replica_files_have_disk(state, &config->disks[i], i, job))
             return error_set(err, ENOENT,
                              "the replica doesn't include disk%u yet. To start without that disk, "
                              "remove it with `ferry set`",
@@ -734,7 +743,9 @@ int replica_files_promote(const json_t *job, uint64_t *time_ms, bool *is_modifie
         if (replica_files_fail(replica_files_adopt_old_copies(&replica), err))
             return -err->code;
     }
-    if (replica_files_check_complete(replica.state, &replica.config, job, err))
+    // Marking comes last, because a forced start can't claim a marked file.
+    if (replica_files_check_complete(replica.state, &replica.config, job, err) ||
+        replica_images_mark_copied(&replica, err))
         return -err->code;
     *time_ms = replica_files_find_time(job, replica.state);
     *is_modified = replica_files_are_modified(replica.state);

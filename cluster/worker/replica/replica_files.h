@@ -58,10 +58,10 @@ uint32_t replica_files_digest(int fd, uint64_t length);
 enum { REPLICA_DIGEST_LENGTH = 1 << 20 };
 
 // Turns the replica into disks that a forced start can claim. If no update has arrived since the
-// hosts swapped roles, it uses this host's old copies. The job, from
-// replica_describe_job(), also needs "epoch" (for the disks' marks) and "least_epoch" (of the
-// replica's state). May be repeated. *time_ms returns the time of that state, and *is_modified
-// whether another program may have written to an image since.
+// hosts swapped roles, it uses this host's old copies. The job, from replica_describe_job(), also
+// needs "epoch" (for the disks' marks) and "least_epoch" (of the replica's state). May be repeated.
+// *time_ms returns the time of that state, and *is_modified whether another program may have
+// written to an image since.
 int replica_files_promote(const json_t *job, uint64_t *time_ms, bool *is_modified,
                           struct error *err);
 // Returns {time_ms, modified} for the job's "directory", or fails if there's no complete replica.

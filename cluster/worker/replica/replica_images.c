@@ -73,11 +73,11 @@ bool replica_image_is_marked(const json_t *image, const struct uuid *machine, en
            strcmp(uuid_format(&found.label.uuid, uuid), json_field_text(image, "uuid")) == 0;
 }
 
-bool replica_image_is_old_copy(const json_t *image, const struct uuid *machine)
+bool replica_image_is_old_copy(const json_t *image, const struct uuid *machine, uint64_t epoch)
 {
     struct disk_evidence found;
     disk_epoch_examine(json_field_text(image, "path"), &found);
-    return replica_image_is_marked(image, machine, DISK_COPY_OLD) &&
+    return replica_image_is_marked(image, machine, DISK_COPY_OLD) && found.epoch == epoch &&
            disk_rules_state_of_copy(found.change) == DISK_STATE_OLD;
 }
 
@@ -99,12 +99,25 @@ static bool replica_image_was_copied(const char *path, const struct uuid *machin
            file_stamp_read(path).ctime_ns / NSEC_PER_MSEC <= json_field_number(failover, "time_ms");
 }
 
-void replica_image_mark_if_copied(const char *path, const struct uuid *machine,
-                                  const json_t *failover)
+static int replica_image_mark_if_copied(const char *path, const struct uuid *machine,
+                                        const json_t *failover, struct error *err)
 {
-    if (replica_image_was_copied(path, machine, failover))
-        managed_disk_mark(path, machine, DISK_COPY_OLD, json_field_number(failover, "exact_epoch"),
-                          &(struct error){0});
+    return replica_image_was_copied(path, machine, failover)
+               ? managed_disk_mark(path, machine, DISK_COPY_OLD,
+                                   json_field_number(failover, "exact_epoch"), err)
+               : 0;
+}
+
+int replica_images_mark_copied(const struct replica_files *replica, struct error *err)
+{
+    const json_t *image, *failover = json_object_get(replica->job, "failover");
+    size_t i;
+    json_array_foreach (json_object_get(replica->begun, "images"), i, image)
+        if (replica_image_mark_if_copied(
+                replica->config.disks[json_field_number(image, "index")].path,
+                &replica->config.uuid, failover, err))
+            return -err->code;
+    return 0;
 }
 
 json_t *replica_images_describe_recorded(const struct replica_files *replica)
@@ -133,7 +146,9 @@ json_t *replica_images_find_old_copies(const struct replica_files *replica)
     json_array_foreach (json_object_get(replica->begun, "images"), i, image) {
         struct found_image found;
         replica_image_examine(replica, image, &found);
-        if (!found.exists) // the disk was added later, and the other copies are still consistent
+        // A disk may have been added later, which leaves the other copies consistent.
+        if (access(found.disk->path, F_OK) != 0 && errno == ENOENT &&
+            pool_check_mounted(found.disk->path, &(struct error){0}) == 0)
             continue;
         const bool is_old = found.state == DISK_STATE_OLD && found.evidence.copy == DISK_COPY_OLD;
         const bool is_copied = uuid_equal(&found.evidence.label.uuid, &found.label.uuid) &&
@@ -148,7 +163,8 @@ json_t *replica_images_find_old_copies(const struct replica_files *replica)
         json_array_append_new(images, json_pack("{s:s, s:s}", "path", found.disk->path, "uuid",
                                                 json_field_text(image, "uuid")));
     }
-    if (!json_array_size(images))
+    const char *variables = replica->config.firmware_vars;
+    if (!json_array_size(images) || (variables && access(variables, F_OK) != 0))
         return NULL;
     return json_pack("{s:b, s:O, s:I, s:I}", "adopted", true, "images", images, "epoch",
                      (json_int_t)epoch, "time_ms", (json_int_t)time_ms);
@@ -208,7 +224,7 @@ int replica_image_retire(const char *path, const struct uuid *machine, const jso
     auto_close int lock = -1;
     if (!failover)
         return 0;
-    replica_image_mark_if_copied(path, machine, failover);
+    replica_image_mark_if_copied(path, machine, failover, &(struct error){0});
     if (managed_disk_examine_locked(path, &lock, &found, err))
         return -err->code;
     const bool is_lost = replica_image_is_unmarked(&found, machine) &&
