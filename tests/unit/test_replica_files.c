@@ -752,6 +752,18 @@ START_TEST(old_copies_are_protected_after_an_interrupted_takeover)
 }
 END_TEST
 
+START_TEST(a_seeded_image_does_not_inherit_an_adopted_state)
+{
+    put_file(FIRST, &(struct file){.copy = DISK_COPY_OLD});
+    put_file("@", &(struct file){.copy = DISK_COPY_OLD});
+    ck_assert_int_eq(run_worker(begin_update, LATER_EPOCH), 0);
+    put_epoch_file("@", &(struct file){.copy = DISK_COPY_OLD, .branch = 4}); // so it has diverged
+    ck_assert_int_eq(run_worker(begin_update, LATER_EPOCH), 0);
+    ck_assert(scene_reads(LOST, "mine"));
+    ck_assert_int_eq(run_worker(promote, LATER_EPOCH + 1), ENOENT);
+}
+END_TEST
+
 // ---- failovers ----
 
 static void record_both_disks(void)
@@ -953,6 +965,7 @@ int main(void)
     tcase_add_loop_test(tests, old_copies_are_only_adopted_with_their_variables, 0, 2);
     tcase_add_test(tests, old_copies_are_protected_even_if_a_disk_was_added);
     tcase_add_test(tests, old_copies_are_protected_after_an_interrupted_takeover);
+    tcase_add_test(tests, a_seeded_image_does_not_inherit_an_adopted_state);
     tcase_add_test(tests, a_rejected_failover_leaves_the_earlier_disks_unmarked);
     tcase_add_loop_test(tests, a_failover_from_old_copies_can_be_resumed, 0, 2);
     tcase_add_loop_test(tests, a_failover_needs_every_disk_from_the_expected_epoch, 0,

@@ -173,6 +173,7 @@ int record_device_plug(const struct runtime_dir *dir, struct control_client *cli
         return r;
     r = device.config.disk_count ? plug_disk(client, &device.config, err)
                                  : device_call_add_net(client, &device.config, 0, err);
-    // The proxy then hangs up, because an error would tell its caller that nothing was added.
+    // ECONNRESET makes the proxy close the connection. An error response would tell its caller that
+    // nothing was added.
     return r == -ETIMEDOUT ? -ECONNRESET : r;
 }

@@ -116,6 +116,13 @@ static int replica_files_drop_stale_state(struct replica_files *replica)
                : replica_files_save_state(replica, NULL);
 }
 
+int replica_files_forget_image(struct replica_files *replica, const char *path, struct error *err)
+{
+    return json_list_find(json_object_get(replica->state, "images"), "path", path)
+               ? replica_files_fail(replica_files_save_state(replica, NULL), err)
+               : 0;
+}
+
 // Whether another program has written to the image since the state was saved. An interrupted update
 // can look the same, so this may only cause extra work.
 static bool replica_files_is_modified(const json_t *image)
@@ -267,6 +274,10 @@ static void replica_files_end_update(struct replica_files *replica)
 // Images are opened by path, so after an unmount they would be written to the empty mount point.
 static int replica_files_check_pools(const struct replica_files *replica, struct error *err)
 {
+    for (unsigned i = 0; i < replica->config.disk_count; i++)
+        if (json_field_number(replica->job, "copied") >> i & 1 &&
+            pool_check_mounted(replica->config.disks[i].path, err))
+            return -err->code;
     return pool_check_mounted(json_field_text(replica->job, "directory"), err)
                ?: storage_markers_check(&replica->config, json_object_get(replica->job, "storage"),
                                         err);
@@ -743,7 +754,7 @@ int replica_files_promote(const json_t *job, uint64_t *time_ms, bool *is_modifie
         if (replica_files_fail(replica_files_adopt_old_copies(&replica), err))
             return -err->code;
     }
-    // Marking comes last, because a forced start can't claim a marked file.
+    // Check first, because a forced start can't claim a marked file.
     if (replica_files_check_complete(replica.state, &replica.config, job, err) ||
         replica_images_mark_copied(&replica, err))
         return -err->code;

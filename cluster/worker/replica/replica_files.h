@@ -52,6 +52,10 @@ int replica_files_commit(struct replica_files *replica, const json_t *request, j
 // this fails and keeps the log.
 int replica_files_apply(struct replica_files *replica, struct error *err);
 
+// Marks the replica as incomplete if its state includes this image. Call it before the file is
+// replaced, so that a partial successor can't pass for it.
+int replica_files_forget_image(struct replica_files *replica, const char *path, struct error *err);
+
 // Returns the CRC-32C of the first `length` bytes of a file, or of as many as can be read.
 uint32_t replica_files_digest(int fd, uint64_t length);
 // Read-only files are told apart by their size, and by the digest of this many bytes.

@@ -26,7 +26,8 @@ struct found_image {
     struct disk_label label; // of the holder's disk
     struct disk_evidence evidence;
     enum disk_state state;
-    bool exists, is_own; // `is_own`: its epoch file names this machine
+    bool exists, is_absent; // neither is set after an I/O error
+    bool is_own;            // `is_own`: its epoch file names this machine
     struct stat status;
 };
 
@@ -45,6 +46,7 @@ static void replica_image_examine(const struct replica_files *replica, const jso
     disk_epoch_examine(found->disk->path, &found->evidence);
     found->state = disk_evidence_judge_copy(&found->evidence, &expected, found->disk->number).state;
     found->exists = lstat(found->disk->path, &found->status) == 0;
+    found->is_absent = !found->exists && errno == ENOENT;
     found->is_own = found->evidence.status == DISK_EVIDENCE_CLAIMED &&
                     uuid_equal(&found->evidence.machine, &replica->config.uuid);
 }
@@ -147,8 +149,7 @@ json_t *replica_images_find_old_copies(const struct replica_files *replica)
         struct found_image found;
         replica_image_examine(replica, image, &found);
         // A disk may have been added later, which leaves the other copies consistent.
-        if (access(found.disk->path, F_OK) != 0 && errno == ENOENT &&
-            pool_check_mounted(found.disk->path, &(struct error){0}) == 0)
+        if (found.is_absent && pool_check_mounted(found.disk->path, &(struct error){0}) == 0)
             continue;
         const bool is_old = found.state == DISK_STATE_OLD && found.evidence.copy == DISK_COPY_OLD;
         const bool is_copied = uuid_equal(&found.evidence.label.uuid, &found.label.uuid) &&
@@ -279,7 +280,7 @@ static int replica_image_check_takeover(const struct found_image *found, uint64_
 }
 
 // Makes the file at the disk's path a replica, without losing any data that exists only there.
-static int replica_image_take_over(const struct replica_files *replica, const json_t *image,
+static int replica_image_take_over(struct replica_files *replica, const json_t *image,
                                    struct error *err)
 {
     const struct uuid *machine = &replica->config.uuid;
@@ -302,7 +303,8 @@ static int replica_image_take_over(const struct replica_files *replica, const js
     int r = replica_image_check_takeover(&found, epoch, err);
     r = r ?: disk_files_check_deletion(path, &spare, err); // fails if a process uses the file
     if (!r && is_lost)
-        r = replica_image_move_aside(path, &found.evidence, err);
+        r = replica_files_forget_image(replica, path, err)
+                ?: replica_image_move_aside(path, &found.evidence, err);
     else if (!r && !replica_image_is_plain(&found))
         r = disk_files_delete(path, &spare, err);
     r = r ?: pool_check_mounted(path, err) ?: pool_make_directory_of(path, machine, err);
@@ -314,7 +316,7 @@ static int replica_image_take_over(const struct replica_files *replica, const js
     return r;
 }
 
-int replica_image_open(const struct replica_files *replica, const json_t *image, struct error *err)
+int replica_image_open(struct replica_files *replica, const json_t *image, struct error *err)
 {
     struct found_image found;
     replica_image_examine(replica, image, &found);

@@ -45,11 +45,12 @@ static int explain_without_cluster(const struct common_options *common, const ch
     runtime_dir_list(&search.dir, machine_access_compare_name, &search, &ignored);
     runtime_dir_close(&search.dir);
     return search.local[0]
-               ? error_set(err, ENOENT,
-                           "cannot look up machine '%s' by name because the cluster "
-                           "isn't responding. A machine with this name runs here, although it may "
-                           "be a tenant's. If it's the right one, use its UUID instead: %s",
-                           name, search.local)
+               ? error_set(
+                     err, ENOENT,
+                     "cannot look up machine '%s' by name because the cluster isn't responding. A "
+                     "machine with this name is running on this host, but it may belong to a "
+                     "tenant. If it's the right one, use its UUID instead: %s",
+                     name, search.local)
                : 0;
 }
 
