@@ -139,4 +139,5 @@ on 1 vm create last --kernel "$guest" --append test=idle --memory 64M --host h1 
 ferryd_kill 1
 check "without ferryd, the machine's name on this host helps" \
     refuses "'last'.*cluster isn't responding.*UUID instead: [0-9a-f-]*$" on 1 kill last
+check "and another host's machine isn't simply reported as missing" refuses "cluster isn't responding" on 1 info remote
 finish

@@ -83,8 +83,10 @@ static int machine_access_ask_cluster(const struct subcommand *command,
     common->in_cluster = r == 1;
     if (r >= 0 || here)
         return 0;
+    // A socket that refuses connections was left by a ferryd, so this host is in a cluster.
+    const bool has_daemon = silent.answer || silent.code == ETIMEDOUT || r == -ECONNREFUSED;
     r = explain_without_cluster(common, name, err);
-    if (r || !(cluster_access_is_elsewhere(common) || silent.answer || silent.code == ETIMEDOUT))
+    if (r || !(cluster_access_is_elsewhere(common) || has_daemon))
         return r; // without a cluster, there is no such machine
     *err = silent;
     return error_prefix(
