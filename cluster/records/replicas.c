@@ -283,8 +283,19 @@ const char *replica_find_obstacle(const struct record_view *view, const struct o
 struct verdict replica_verdict(const struct record_view *view, const struct machine_entry *entry)
 {
     const struct replica_record *replica = &entry->owner.replica;
-    if (!entry->machine.replica[0] || !entry->owner.ran || replica_takes_over(view, entry))
+    const struct host_entry *holder = record_view_host(view, entry->owner.holder.host);
+    if (!entry->machine.replica[0] || !entry->owner.ran)
         return (struct verdict){0};
+    if (replica_takes_over(view, entry)) {
+        const bool is_gone = !holder || holder->status.declared_dead ||
+                             own_disks_holder_is_replaced(view, &entry->owner);
+        return is_gone && entry->machine.desired == DESIRED_STOPPED
+                   ? verdict_make(VERDICT_STUCK,
+                                  "its replica is the only copy of its disks, because host '%s' "
+                                  "was lost. To replicate them again, run: ferry start %s",
+                                  entry->owner.holder.host, entry->machine.name)
+                   : (struct verdict){0};
+    }
     const char *obstacle = replica_find_obstacle(view, &entry->owner);
     if (obstacle)
         return verdict_make(VERDICT_STUCK, PHRASE_UNPROTECTED ", because %s", obstacle);

@@ -30,6 +30,15 @@ says "a failover is rejected while the replica is missing an attached file" 1 "*
 quiet on 3 set db --remove disk3 2>/dev/null
 require "the original is accepted again" eval 'quiet on 3 start db && await replica_is db current h2'
 
+# ---- detached disks ----
+require "a machine with three disks is stopped" eval 'create_writer cold "" --replica h2 --disk ssd:doomed.img,size=1M &&
+    quiet on 3 stop cold && await replica_is cold exact h2'
+kept=$(machine_field cold 'description.disks[1].path[4:]' 3)
+rm "$work/ssd1/doomed.img"
+quiet on 3 set cold --remove disk1 --remove disk2 2>/dev/null
+check "detaching a disk that the holder has lost keeps the replica's copy" await eval 'test -s "$work"/ssd2/doomed.img.lost-*[0-9]'
+check "but not that of an intact disk" await eval '! ls "$work/ssd2/$kept"*'
+
 # ---- a live migration of a truncated disk ----
 require "another machine runs" eval 'create_writer log "" --replica h2 && await replica_is log current h2'
 short=$(machine_field log 'description.disks[0].path[4:]' 3)

@@ -144,6 +144,15 @@ START_TEST(a_replica_only_takes_over_within_the_allowed_loss)
 }
 END_TEST
 
+START_TEST(a_stopped_machine_is_reported_once_its_holder_is_gone_for_good)
+{
+    world.machine.desired = DESIRED_STOPPED;
+    world.hosts[HOLDER].status.declared_dead = _i;
+    play((struct fact[FACTS]){LOST, STATE(REPLICA_EXACT)});
+    ck_assert_int_eq(replica_verdict(&view, &entry).kind == VERDICT_STUCK, _i);
+}
+END_TEST
+
 static const struct row choices[] = {
     {true, {LOST}},
     {true, {SET(owner.stage, OWNER_NONE)}},
@@ -388,6 +397,8 @@ int main(void)
     tcase_add_checked_fixture(tests, set_up, NULL);
     tcase_add_loop_test(tests, a_replica_only_takes_over_within_the_allowed_loss, 0,
                         COUNT(takeovers));
+    tcase_add_loop_test(tests, a_stopped_machine_is_reported_once_its_holder_is_gone_for_good, 0,
+                        2);
     tcase_add_loop_test(tests, a_user_can_only_choose_the_replica_of_a_stopped_machine, 0,
                         COUNT(choices));
     tcase_add_test(tests, an_assumed_swap_only_commits_while_the_recorded_replica_is_fenced);

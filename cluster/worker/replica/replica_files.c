@@ -584,6 +584,26 @@ static int replica_files_sync_direct(const struct replica_files *replica)
     return r;
 }
 
+// Flags the images of detached disks that the holder has lost, so that the update sets them aside
+// instead of deleting them.
+static int replica_files_keep_lost(const struct replica_files *replica, const json_t *paths,
+                                   struct error *err)
+{
+    const json_t *image;
+    size_t i;
+    json_array_foreach (json_object_get(replica->state, "images"), i, image) {
+        const char *path = json_field_text(image, "path");
+        struct disk_evidence found;
+        if (!json_list_has(paths, path))
+            continue;
+        disk_epoch_examine(path, &found);
+        found.label.is_only_copy = true;
+        if (disk_epoch_write_label(path, &found.label, err))
+            return -err->code;
+    }
+    return 0;
+}
+
 int replica_files_commit(struct replica_files *replica, const json_t *request, json_t **reply,
                          struct error *err)
 {
@@ -593,17 +613,20 @@ int replica_files_commit(struct replica_files *replica, const json_t *request, j
     uint64_t variables_size = json_field_number(request, "variables_size");
     if (!replica->begun || variables_size > BACKUP_VARIABLES_LIMIT)
         return error_set(err, EPROTO, "the sender's request is invalid");
+    if (replica_files_keep_lost(replica, json_object_get(request, "lost"), err))
+        return -err->code;
     if (!variables_size && replica->config.firmware_vars) // keep the copy of a deleted file
         variables_size = (uint64_t)lseek(replica->files[REPLICA_VARIABLES].fd, 0, SEEK_END);
     json_array_foreach (json_object_get(replica->begun, "images"), i, image) {
         const uint64_t index = json_field_number(image, "index");
         const char *point =
             json_string_value(json_array_get(json_object_get(request, "points"), i));
-        json_array_append_new(images,
-                              json_pack("{s:I, s:s, s:s, s:I, s:s*}", "index", (json_int_t)index,
-                                        "path", replica->config.disks[index].path, "uuid",
-                                        json_field_text(image, "uuid"), "size",
-                                        (json_int_t)replica->files[index].size, "point", point));
+        json_array_append_new(
+            images,
+            json_pack("{s:I, s:s, s:s, s:s, s:I, s:s*}", "index", (json_int_t)index, "source",
+                      json_field_text(image, "source"), "path", replica->config.disks[index].path,
+                      "uuid", json_field_text(image, "uuid"), "size",
+                      (json_int_t)replica->files[index].size, "point", point));
     }
     json_auto_t *state = json_from_fields(
         (struct json_field[]){{"images", json_array_size(images) == i ? json_incref(images) : NULL},

@@ -32,20 +32,21 @@ struct replica_files {
 // must outlive `replica`, whose resources are only released when the process exits.
 int replica_files_open(struct replica_files *replica, const json_t *job, struct error *err);
 
-// Starts an update. The request is {images, files}. `images` has {index, size, stored, is_deleted,
-// uuid, branch} for each disk, where `stored` is the bytes of data for a first copy. `files` has
-// {size, digest} for each read-only file, or null if it was deleted. Takes over old copies of the
-// disks, and sets aside any file whose data exists nowhere else. Writes nothing if the replica is
-// already set up. *reply returns {state, missing}: the state, if any, and a bit for each `file`
-// that has no contents yet.
+// Starts an update. The request is {images, files}. `images` has {index, source, size, stored,
+// is_deleted, uuid, branch} for each disk, where `source` is its path on the holder and `stored` is
+// the bytes of data for a first copy. `files` has {size, digest} for each read-only file, or null
+// if it was deleted. Takes over old copies of the disks, and sets aside any file whose data exists
+// nowhere else. Writes nothing if the replica is already set up. *reply returns {state, missing}:
+// the state, if any, and a bit for each `file` that has no contents yet.
 int replica_files_begin(struct replica_files *replica, json_t *request, json_t **reply,
                         struct error *err);
 // Stores a REPLICA_DATA or REPLICA_ZERO frame.
 int replica_files_write(struct replica_files *replica, const struct replica_frame *frame,
                         const uint8_t *payload, struct error *err);
-// Makes the update durable. The request is {time_ms, points, variables, variables_size}: the time
-// of the disks' state, a point for each of the update's images, and the digest and size in bytes of
-// the UEFI variables. *reply returns {state}.
+// Makes the update durable. The request is {time_ms, points, variables, variables_size, lost}: the
+// time of the disks' state, a point for each of the update's images, the digest and size in bytes
+// of the UEFI variables, and the paths of the images whose disks were detached and are missing on
+// the holder. *reply returns {state}.
 int replica_files_commit(struct replica_files *replica, const json_t *request, json_t **reply,
                          struct error *err);
 // Writes a committed update to the images, and empties the log. If a pool is no longer mounted,

@@ -6,6 +6,7 @@
 #include <sys/file.h>
 #include <sys/param.h>
 #include <sys/prctl.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
@@ -264,12 +265,13 @@ static json_t *replica_sender_describe(const struct replica_sender *s, struct er
         // Counting is slow, and only a first copy needs the result.
         const uint64_t stored =
             s->state ? 0 : file_range_count_data(s->source.disks[disk].image_fd);
-        json_array_append_new(
-            images, json_pack("{s:i, s:I, s:I, s:b, s:s, s:I}", "index", (int)disk, "size",
-                              (json_int_t)s->source.disks[disk].size, "stored", (json_int_t)stored,
-                              "is_deleted", s->source.disks[disk].is_deleted, "uuid",
-                              uuid_format(&identity->uuid, uuid), "branch",
-                              (json_int_t)disk_identity_state(identity)));
+        json_array_append_new(images, json_pack("{s:i, s:s, s:I, s:I, s:b, s:s, s:I}", "index",
+                                                (int)disk, "source", s->op.config.disks[disk].path,
+                                                "size", (json_int_t)s->source.disks[disk].size,
+                                                "stored", (json_int_t)stored, "is_deleted",
+                                                s->source.disks[disk].is_deleted, "uuid",
+                                                uuid_format(&identity->uuid, uuid), "branch",
+                                                (json_int_t)disk_identity_state(identity)));
     }
     json_array_foreach (json_object_get(s->job.request, "files"), i, path) {
         // The replica may have its copy already, so a deleted ISO doesn't stop the updates.
@@ -369,6 +371,22 @@ static int replica_sender_await_turn(struct replica_sender *s)
     return fd;
 }
 
+// Returns a new list with the replica's paths of detached disks that this host no longer has.
+static json_t *replica_sender_list_lost(const struct replica_sender *s)
+{
+    json_t *lost = json_array();
+    const json_t *image;
+    size_t i;
+    json_array_foreach (json_object_get(s->state, "images"), i, image) {
+        const char *source = json_field_text(image, "source");
+        struct stat st;
+        if (source[0] && !machine_config_find_path(&s->op.config, source) &&
+            (stat(source, &st) != 0 || (uint64_t)st.st_size < json_field_number(image, "size")))
+            json_array_append(lost, json_object_get(image, "path"));
+    }
+    return lost;
+}
+
 static int replica_sender_copy(struct replica_sender *s, struct error *err)
 {
     const struct backup_source_options options = {.buffer_size = BUFFER_BYTES,
@@ -397,8 +415,9 @@ static int replica_sender_copy(struct replica_sender *s, struct error *err)
             json_array_append_new(points, json_string(s->source.disks[i].point));
     replica_link_queue_json(
         &s->link, REPLICA_COMMIT,
-        json_pack("{s:I, s:o, s:I, s:I}", "time_ms", (json_int_t)s->moment.time_ms, "points",
-                  points, "variables", (json_int_t)digest, "variables_size",
+        json_pack("{s:o, s:I, s:o, s:I, s:I}", "lost", replica_sender_list_lost(s), "time_ms",
+                  (json_int_t)s->moment.time_ms, "points", points, "variables", (json_int_t)digest,
+                  "variables_size",
                   (json_int_t)(variables < 0 ? 0 : lseek(variables, 0, SEEK_END))));
     json_auto_t *reply = NULL;
     if (replica_sender_await(s, REPLICA_REPLY, &reply, err))
