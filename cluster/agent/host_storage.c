@@ -75,19 +75,26 @@ static void host_storage_list_files(json_t *files, json_t *needed, const struct 
                                     const char *host, const json_t *facts)
 {
     const bool is_holder = strcmp(whereabouts_holder(&entry->owner), host) == 0;
+    // A replica's pool needs a marker too, or an empty mount point would receive a second replica.
+    const bool keeps_replica = strcmp(entry->owner.replica.host, host) == 0 && !is_holder &&
+                               strcmp(entry->owner.host, host) != 0;
+    const bool is_complete = !keeps_replica || replica_is_exact_on(&entry->owner, host);
     auto_whereabouts struct whereabouts where = {0};
     whereabouts_declared(&where, all, entry, text, host);
     json_array_clear(needed);
     for (const struct resource *one = where.resources; one < where.resources + where.count; one++) {
         const json_t *pool = whereabouts_pool_of(facts, one->name);
         char path[PATH_MAX];
-        if (one->kind != RESOURCE_DISK && replica_is_exact_on(&entry->owner, host))
+        if (one->kind != RESOURCE_DISK && keeps_replica)
             continue;
         if (!pool || json_object_get(pool, "type") || facts_resolve(facts, one->name, path, NULL))
             continue;
         json_t *file = json_pack("{s:s, s:s}", "key", storage_key_of(pool).text, "path", path);
-        if (one->kind & RESOURCES_DATA && (is_holder || one->is_new))
-            json_object_set_new(file, "is_new", json_boolean(one->is_new));
+        if (one->kind & RESOURCES_DATA && (is_holder || keeps_replica || one->is_new))
+            json_object_set_new(file, "is_new",
+                                json_boolean(keeps_replica
+                                                 ? entry->owner.replica.state == REPLICA_BEHIND
+                                                 : one->is_new));
         // A base in another pool is skipped, so that one hanging pool can't delay the others.
         const char *base =
             one->kind == RESOURCE_DISK ? where.spec.config.disks[one->disk].base : NULL;
@@ -98,7 +105,7 @@ static void host_storage_list_files(json_t *files, json_t *needed, const struct 
         // A migration may have merged a local base image into its overlay.
         const bool is_optional = one->kind == RESOURCE_VARIABLES ||
                                  (one->kind == RESOURCE_BASE && one->class == RESOURCE_LOCAL);
-        if (!one->is_new && !is_optional)
+        if (is_complete && !one->is_new && !is_optional)
             json_array_append_new(needed, json_string(one->name));
     }
 }
@@ -125,7 +132,7 @@ static json_t *host_storage_learn_machine(const struct host_storage *storage,
                                           const json_t *facts)
 {
     if (!entry->machine.mod || entry->tombstone.mod ||
-        (strcmp(entry->owner.host, host) != 0 && !replica_is_exact_on(&entry->owner, host) &&
+        (strcmp(entry->owner.host, host) != 0 && strcmp(entry->owner.replica.host, host) != 0 &&
          strcmp(whereabouts_holder(&entry->owner), host) != 0))
         return NULL;
     const uint64_t version = entry->machine.mod + entry->owner.mod;

@@ -8,6 +8,8 @@ lease_seconds=8 lease_times="--lease 8s --deadline 7s --stop 500ms --renew 400ms
 require "two hosts and a witness form a cluster" replica_hosts_start
 require "a replicated machine runs" eval 'create_writer db "" --replica h2 && await replica_is db current h2'
 disk=$(machine_field db 'description.disks[0].path[4:]' 3)
+is_marked() { on 3 cluster storage | grep '^h2 *ssd: *local'; }
+check "the replica's pool is marked, although no machine has run there" await is_marked
 
 # ---- a hot-plug that ferryd didn't record ----
 add_next_disk db 'path: "ssd:late.img", size: 1048576'
