@@ -504,6 +504,7 @@ static const struct {
     const char *job;
 } takeovers[] = {
     {ADOPTED, .file = {.copy = DISK_COPY_OLD}},
+    {ADOPTED, .file = {.copy = DISK_COPY_UNDECIDED}},
     {ADOPTED, .file = {DISK_COPY_OLD, .is_users = true}},
     {ADOPTED, .job = "{'failover': " EXACT_FAILOVER "}"},
     // The file has no data of its own, but isn't consistent with the first disk.
@@ -512,7 +513,7 @@ static const struct {
     {OVERWRITTEN, .file = {DISK_COPY_OLD, .has_link = true}},
     {OVERWRITTEN, .file = {DISK_COPY_OLD, .is_overlay = true}},
     {OVERWRITTEN, .file = {DISK_COPY_OLD, .step = {"@", SCENE_GONE}}},
-    {OVERWRITTEN, .file = {.copy = DISK_COPY_UNDECIDED}},
+    {OVERWRITTEN, .file = {DISK_COPY_UNDECIDED, .epoch = FAILOVER_EPOCH}},
     {OVERWRITTEN, .file = {.copy = DISK_COPY_INCOMPLETE}},
     {OVERWRITTEN, .file = {DISK_COPY_REPLICA, .epoch = LATER_EPOCH, .branch = 4}},
     {OVERWRITTEN, .file = {DISK_COPY_REPLICA, .uuid = DB}},
@@ -772,6 +773,15 @@ static void record_both_disks(void)
                 "{'number': 1, 'uuid': '" DISK "', 'branch': 3}]}}}");
 }
 
+START_TEST(a_failover_can_use_the_copies_of_an_interrupted_switchover)
+{
+    record_both_disks();
+    put_file(FIRST, &(struct file){.copy = DISK_COPY_UNDECIDED});
+    put_file("@", &(struct file){.copy = _i ? DISK_COPY_INCOMPLETE : DISK_COPY_UNDECIDED});
+    ck_assert_int_eq(run_worker(promote, LATER_EPOCH + 1), _i ? ENOENT : 0);
+}
+END_TEST
+
 START_TEST(a_rejected_failover_leaves_the_earlier_disks_unmarked)
 {
     record_both_disks();
@@ -966,6 +976,7 @@ int main(void)
     tcase_add_test(tests, old_copies_are_protected_even_if_a_disk_was_added);
     tcase_add_test(tests, old_copies_are_protected_after_an_interrupted_takeover);
     tcase_add_test(tests, a_seeded_image_does_not_inherit_an_adopted_state);
+    tcase_add_loop_test(tests, a_failover_can_use_the_copies_of_an_interrupted_switchover, 0, 2);
     tcase_add_test(tests, a_rejected_failover_leaves_the_earlier_disks_unmarked);
     tcase_add_loop_test(tests, a_failover_from_old_copies_can_be_resumed, 0, 2);
     tcase_add_loop_test(tests, a_failover_needs_every_disk_from_the_expected_epoch, 0,

@@ -23,6 +23,7 @@
 #include "cluster/records/loads.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/networks.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/restored.h"
 #include "cluster/records/shared_view.h"
 #include "cluster/records/storage_proofs.h"
@@ -307,7 +308,11 @@ static void api_cluster_name_held(const struct record_view *view, const struct m
     if (entry->owner.restored && !host->status.fenced)
         return;
     auto_whereabouts struct whereabouts where = {0};
-    if (length + 1 < RECORD_TEXT_SIZE && whereabouts_tie_to(&where, view, entry, host->name))
+    const bool has_only_copy = entry->machine.replica[0] &&
+                               strcmp(entry->owner.replica.host, host->name) == 0 &&
+                               replica_holder_is_lost(view, &entry->owner);
+    if (length + 1 < RECORD_TEXT_SIZE &&
+        (has_only_copy || whereabouts_tie_to(&where, view, entry, host->name)))
         snprintf(names + length, RECORD_TEXT_SIZE - length, "%s'%s'", length ? ", " : "",
                  entry->machine.name);
 }

@@ -75,11 +75,18 @@ bool replica_image_is_marked(const json_t *image, const struct uuid *machine, en
            strcmp(uuid_format(&found.label.uuid, uuid), json_field_text(image, "uuid")) == 0;
 }
 
+// If a host was lost during the switchover, the other one's complete copy remains undecided.
+static bool replica_image_is_from_migration(const struct disk_evidence *found)
+{
+    return found->copy == DISK_COPY_OLD || found->copy == DISK_COPY_UNDECIDED;
+}
+
 bool replica_image_is_old_copy(const json_t *image, const struct uuid *machine, uint64_t epoch)
 {
     struct disk_evidence found;
     disk_epoch_examine(json_field_text(image, "path"), &found);
-    return replica_image_is_marked(image, machine, DISK_COPY_OLD) && found.epoch == epoch &&
+    return replica_image_is_from_migration(&found) &&
+           replica_image_is_marked(image, machine, found.copy) && found.epoch == epoch &&
            disk_rules_state_of_copy(found.change) == DISK_STATE_OLD;
 }
 
@@ -151,7 +158,8 @@ json_t *replica_images_find_old_copies(const struct replica_files *replica)
         // A disk may have been added later, which leaves the other copies consistent.
         if (found.is_absent && pool_check_mounted(found.disk->path, &(struct error){0}) == 0)
             continue;
-        const bool is_old = found.state == DISK_STATE_OLD && found.evidence.copy == DISK_COPY_OLD;
+        const bool is_old =
+            found.state == DISK_STATE_OLD && replica_image_is_from_migration(&found.evidence);
         const bool is_copied = uuid_equal(&found.evidence.label.uuid, &found.label.uuid) &&
                                found.evidence.label.branch == found.label.branch &&
                                replica_image_was_copied(found.disk->path, &replica->config.uuid,
