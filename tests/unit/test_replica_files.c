@@ -43,6 +43,7 @@ static struct error err;
 static struct uuid web;
 static json_t *job, *request;
 static uint64_t variables_size;
+static bool reports_lost;    // whether a commit reports that the holder is missing the second disk
 static const char *contents; // the four bytes that an update writes to each of its files
 
 static void change(json_t *object, const char *text)
@@ -69,6 +70,7 @@ static void set_up(void)
                     "'expected': {'machine': '" WEB "', 'replica': true, 'record': {'epoch': 8}}}");
     request = scene_parse("{}");
     contents = "old!";
+    reports_lost = false;
     variables_size = 0;
     replicate_disks(2);
 }
@@ -112,6 +114,7 @@ static int commit(void)
 {
     json_auto_t *moment = scene_parse("{'time_ms': 1000, 'points': ['p', 'q']}"), *reply = NULL;
     json_field_set_number(moment, "variables_size", variables_size);
+    change(moment, reports_lost ? "{'lost': ['@']}" : NULL);
     return replica_files_commit(&replica, moment, &reply, &err);
 }
 
@@ -331,6 +334,20 @@ START_TEST(an_unreadable_state_blocks_updates)
     ck_assert_int_eq(run_worker(write_update, FIRST_EPOCH), EIO);
     ck_assert(scene_reads("@", "old!"));
     ck_assert_int_eq(run_worker(promote, FAILOVER_EPOCH), ENOENT);
+}
+END_TEST
+
+START_TEST(a_lost_disk_is_only_set_aside_once_it_is_detached)
+{
+    make_replica();
+    reports_lost = true;
+    if (_i) {
+        replicate_disks(1);
+        json_array_remove(json_object_get(json_object_get(job, "description"), "disks"), 1);
+    }
+    ck_assert_int_eq(run_worker(apply_update, FIRST_EPOCH), 0);
+    ck_assert_int_eq(run_worker(begin_update, FIRST_EPOCH), 0);
+    ck_assert_int_eq(access(scene_path(LOST), F_OK) == 0, _i);
 }
 END_TEST
 
@@ -948,6 +965,7 @@ int main(void)
     tcase_add_test(tests, an_update_that_cannot_be_replayed_invalidates_the_state);
     tcase_add_loop_test(tests, a_new_image_invalidates_the_state, 0, 2);
     tcase_add_loop_test(tests, an_unreadable_state_blocks_updates, 0, 2);
+    tcase_add_loop_test(tests, a_lost_disk_is_only_set_aside_once_it_is_detached, 0, 2);
     tcase_add_test(tests, a_detached_disk_is_only_deleted_with_a_committed_update);
     tcase_add_loop_test(tests, an_update_is_only_confirmed_once_it_is_durable, 0, 2);
     tcase_add_loop_test(tests, the_log_is_durable_until_the_images_are, 0, 2);

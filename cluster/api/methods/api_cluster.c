@@ -308,11 +308,7 @@ static void api_cluster_name_held(const struct record_view *view, const struct m
     if (entry->owner.restored && !host->status.fenced)
         return;
     auto_whereabouts struct whereabouts where = {0};
-    const bool has_only_copy = entry->machine.replica[0] &&
-                               strcmp(entry->owner.replica.host, host->name) == 0 &&
-                               replica_holder_is_lost(view, &entry->owner);
-    if (length + 1 < RECORD_TEXT_SIZE &&
-        (has_only_copy || whereabouts_tie_to(&where, view, entry, host->name)))
+    if (length + 1 < RECORD_TEXT_SIZE && whereabouts_tie_to(&where, view, entry, host->name))
         snprintf(names + length, RECORD_TEXT_SIZE - length, "%s'%s'", length ? ", " : "",
                  entry->machine.name);
 }
@@ -717,6 +713,13 @@ int api_check_disks(struct api_call *call, const struct host_entry *host)
                 "cannot remove host '%s': machine '%s' has never run, and its disks may exist only "
                 "on that host. To change the machine's host, run: ferry set %s %s",
                 host->name, name, name, bound[0] ? "--any-host" : "--host HOST");
+        if (entry->machine.replica[0] && strcmp(entry->owner.replica.host, host->name) == 0 &&
+            replica_holder_is_lost(&call->view, &entry->owner))
+            return error_set(
+                &call->err, EBUSY,
+                "cannot remove host '%s': its replica may be the only copy of the disks of '%s'. "
+                "Undrain the host and start that machine, or wait for host '%s' to return",
+                host->name, name, entry->owner.holder.host);
         api_cluster_name_held(&call->view, entry, host, names);
     }
     return names[0] ? error_set(

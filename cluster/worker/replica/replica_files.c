@@ -116,7 +116,7 @@ static int replica_files_drop_stale_state(struct replica_files *replica)
                : replica_files_save_state(replica, NULL);
 }
 
-int replica_files_forget_image(struct replica_files *replica, const char *path, struct error *err)
+int replica_files_invalidate(struct replica_files *replica, const char *path, struct error *err)
 {
     return json_list_find(json_object_get(replica->state, "images"), "path", path)
                ? replica_files_fail(replica_files_save_state(replica, NULL), err)
@@ -594,7 +594,8 @@ static int replica_files_keep_lost(const struct replica_files *replica, const js
     json_array_foreach (json_object_get(replica->state, "images"), i, image) {
         const char *path = json_field_text(image, "path");
         struct disk_evidence found;
-        if (!json_list_has(paths, path))
+        // An attached disk may have another path since a migration.
+        if (!json_list_has(paths, path) || machine_config_find_path(&replica->config, path))
             continue;
         disk_epoch_examine(path, &found);
         found.label.is_only_copy = true;

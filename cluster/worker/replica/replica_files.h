@@ -45,8 +45,8 @@ int replica_files_write(struct replica_files *replica, const struct replica_fram
                         const uint8_t *payload, struct error *err);
 // Makes the update durable. The request is {time_ms, points, variables, variables_size, lost}: the
 // time of the disks' state, a point for each of the update's images, the digest and size in bytes
-// of the UEFI variables, and the paths of the images whose disks were detached and are missing on
-// the holder. *reply returns {state}.
+// of the UEFI variables, and the paths of the images whose `source` is missing on the
+// holder. *reply returns {state}.
 int replica_files_commit(struct replica_files *replica, const json_t *request, json_t **reply,
                          struct error *err);
 // Writes a committed update to the images, and empties the log. If a pool is no longer mounted,
@@ -54,8 +54,8 @@ int replica_files_commit(struct replica_files *replica, const json_t *request, j
 int replica_files_apply(struct replica_files *replica, struct error *err);
 
 // Marks the replica as incomplete if its state includes this image. Call it before the file is
-// replaced, so that a partial successor can't pass for it.
-int replica_files_forget_image(struct replica_files *replica, const char *path, struct error *err);
+// replaced, so that a partly written replacement isn't mistaken for it.
+int replica_files_invalidate(struct replica_files *replica, const char *path, struct error *err);
 
 // Returns the CRC-32C of the first `length` bytes of a file, or of as many as can be read.
 uint32_t replica_files_digest(int fd, uint64_t length);

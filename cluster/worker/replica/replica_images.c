@@ -75,7 +75,7 @@ bool replica_image_is_marked(const json_t *image, const struct uuid *machine, en
            strcmp(uuid_format(&found.label.uuid, uuid), json_field_text(image, "uuid")) == 0;
 }
 
-// If a host was lost during the switchover, the other one's complete copy remains undecided.
+// If a host was lost during the switchover, the other host's complete copy remains undecided.
 static bool replica_image_is_from_migration(const struct disk_evidence *found)
 {
     return found->copy == DISK_COPY_OLD || found->copy == DISK_COPY_UNDECIDED;
@@ -311,7 +311,7 @@ static int replica_image_take_over(struct replica_files *replica, const json_t *
     int r = replica_image_check_takeover(&found, epoch, err);
     r = r ?: disk_files_check_deletion(path, &spare, err); // fails if a process uses the file
     if (!r && is_lost)
-        r = replica_files_forget_image(replica, path, err)
+        r = replica_files_invalidate(replica, path, err)
                 ?: replica_image_move_aside(path, &found.evidence, err);
     else if (!r && !replica_image_is_plain(&found))
         r = disk_files_delete(path, &spare, err);

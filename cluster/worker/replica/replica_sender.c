@@ -371,7 +371,7 @@ static int replica_sender_await_turn(struct replica_sender *s)
     return fd;
 }
 
-// Returns a new list with the replica's paths of detached disks that this host no longer has.
+// Returns a new list with the paths of the replica's images whose source files aren't on this host.
 static json_t *replica_sender_list_lost(const struct replica_sender *s)
 {
     json_t *lost = json_array();
@@ -380,7 +380,7 @@ static json_t *replica_sender_list_lost(const struct replica_sender *s)
     json_array_foreach (json_object_get(s->state, "images"), i, image) {
         const char *source = json_field_text(image, "source");
         struct stat st;
-        if (source[0] && !machine_config_find_path(&s->op.config, source) &&
+        if (source[0] &&
             (stat(source, &st) != 0 || (uint64_t)st.st_size < json_field_number(image, "size")))
             json_array_append(lost, json_object_get(image, "path"));
     }
