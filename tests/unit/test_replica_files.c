@@ -341,10 +341,8 @@ START_TEST(a_lost_disk_is_only_set_aside_once_it_is_detached)
 {
     make_replica();
     reports_lost = true;
-    if (_i) {
+    if (_i) // a new disk that isn't replicated yet has taken its path
         replicate_disks(1);
-        json_array_remove(json_object_get(json_object_get(job, "description"), "disks"), 1);
-    }
     ck_assert_int_eq(run_worker(apply_update, FIRST_EPOCH), 0);
     ck_assert_int_eq(run_worker(begin_update, FIRST_EPOCH), 0);
     ck_assert_int_eq(access(scene_path(LOST), F_OK) == 0, _i);

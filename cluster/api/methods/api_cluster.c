@@ -715,11 +715,12 @@ int api_check_disks(struct api_call *call, const struct host_entry *host)
                 host->name, name, name, bound[0] ? "--any-host" : "--host HOST");
         if (entry->machine.replica[0] && strcmp(entry->owner.replica.host, host->name) == 0 &&
             replica_holder_is_lost(&call->view, &entry->owner))
-            return error_set(
-                &call->err, EBUSY,
-                "cannot remove host '%s': its replica may be the only copy of the disks of '%s'. "
-                "Undrain the host and start that machine, or wait for host '%s' to return",
-                host->name, name, entry->owner.holder.host);
+            return error_set(&call->err, EBUSY,
+                             "cannot remove host '%s': its replica may be the only copy of the "
+                             "disks of '%s'. Bring '%s' or '%s' back online. If host '%s' is "
+                             "permanently lost, run: ferry cluster declare-dead %s",
+                             host->name, name, host->name, entry->owner.holder.host, host->name,
+                             host->name);
         api_cluster_name_held(&call->view, entry, host, names);
     }
     return names[0] ? error_set(

@@ -585,17 +585,17 @@ static int replica_files_sync_direct(const struct replica_files *replica)
 }
 
 // Flags the images of detached disks that the holder has lost, so that the update sets them aside
-// instead of deleting them.
+// instead of deleting them. `kept` has the images of the new state.
 static int replica_files_keep_lost(const struct replica_files *replica, const json_t *paths,
-                                   struct error *err)
+                                   const json_t *kept, struct error *err)
 {
     const json_t *image;
     size_t i;
     json_array_foreach (json_object_get(replica->state, "images"), i, image) {
         const char *path = json_field_text(image, "path");
         struct disk_evidence found;
-        // An attached disk may have another path since a migration.
-        if (!json_list_has(paths, path) || machine_config_find_path(&replica->config, path))
+        // After a migration, the sender also lists attached disks if its pool directory differs.
+        if (!json_list_has(paths, path) || json_list_find(kept, "path", path))
             continue;
         disk_epoch_examine(path, &found);
         found.label.is_only_copy = true;
@@ -614,8 +614,6 @@ int replica_files_commit(struct replica_files *replica, const json_t *request, j
     uint64_t variables_size = json_field_number(request, "variables_size");
     if (!replica->begun || variables_size > BACKUP_VARIABLES_LIMIT)
         return error_set(err, EPROTO, "the sender's request is invalid");
-    if (replica_files_keep_lost(replica, json_object_get(request, "lost"), err))
-        return -err->code;
     if (!variables_size && replica->config.firmware_vars) // keep the copy of a deleted file
         variables_size = (uint64_t)lseek(replica->files[REPLICA_VARIABLES].fd, 0, SEEK_END);
     json_array_foreach (json_object_get(replica->begun, "images"), i, image) {
@@ -629,6 +627,8 @@ int replica_files_commit(struct replica_files *replica, const json_t *request, j
                       "uuid", json_field_text(image, "uuid"), "size",
                       (json_int_t)replica->files[index].size, "point", point));
     }
+    if (replica_files_keep_lost(replica, json_object_get(request, "lost"), images, err))
+        return -err->code;
     json_auto_t *state = json_from_fields(
         (struct json_field[]){{"images", json_array_size(images) == i ? json_incref(images) : NULL},
                               {"epoch", json_integer(json_field_number(replica->job, "epoch"))},

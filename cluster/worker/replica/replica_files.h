@@ -45,8 +45,8 @@ int replica_files_write(struct replica_files *replica, const struct replica_fram
                         const uint8_t *payload, struct error *err);
 // Makes the update durable. The request is {time_ms, points, variables, variables_size, lost}: the
 // time of the disks' state, a point for each of the update's images, the digest and size in bytes
-// of the UEFI variables, and the paths of the images whose `source` is missing on the
-// holder. *reply returns {state}.
+// of the UEFI variables, and the paths of the images whose `source` is missing or truncated on
+// the holder. *reply returns {state}.
 int replica_files_commit(struct replica_files *replica, const json_t *request, json_t **reply,
                          struct error *err);
 // Writes a committed update to the images, and empties the log. If a pool is no longer mounted,

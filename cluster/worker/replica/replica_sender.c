@@ -371,7 +371,7 @@ static int replica_sender_await_turn(struct replica_sender *s)
     return fd;
 }
 
-// Returns a new list with the paths of the replica's images whose source files aren't on this host.
+// Returns a new list with the paths of the replica's images whose source is missing or truncated.
 static json_t *replica_sender_list_lost(const struct replica_sender *s)
 {
     json_t *lost = json_array();
