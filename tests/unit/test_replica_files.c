@@ -341,11 +341,13 @@ START_TEST(a_lost_disk_is_only_set_aside_once_it_is_detached)
 {
     make_replica();
     reports_lost = true;
-    if (_i) // a new disk that isn't replicated yet has taken its path
+    if (_i)
         replicate_disks(1);
+    if (_i == 1) // in the last case, a new disk that isn't replicated yet has taken its path
+        json_array_remove(json_object_get(json_object_get(job, "description"), "disks"), 1);
     ck_assert_int_eq(run_worker(apply_update, FIRST_EPOCH), 0);
     ck_assert_int_eq(run_worker(begin_update, FIRST_EPOCH), 0);
-    ck_assert_int_eq(access(scene_path(LOST), F_OK) == 0, _i);
+    ck_assert_int_eq(access(scene_path(LOST), F_OK) == 0, _i > 0);
 }
 END_TEST
 
@@ -963,7 +965,7 @@ int main(void)
     tcase_add_test(tests, an_update_that_cannot_be_replayed_invalidates_the_state);
     tcase_add_loop_test(tests, a_new_image_invalidates_the_state, 0, 2);
     tcase_add_loop_test(tests, an_unreadable_state_blocks_updates, 0, 2);
-    tcase_add_loop_test(tests, a_lost_disk_is_only_set_aside_once_it_is_detached, 0, 2);
+    tcase_add_loop_test(tests, a_lost_disk_is_only_set_aside_once_it_is_detached, 0, 3);
     tcase_add_test(tests, a_detached_disk_is_only_deleted_with_a_committed_update);
     tcase_add_loop_test(tests, an_update_is_only_confirmed_once_it_is_durable, 0, 2);
     tcase_add_loop_test(tests, the_log_is_durable_until_the_images_are, 0, 2);
