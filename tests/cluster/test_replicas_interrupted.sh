@@ -50,6 +50,15 @@ says "a truncated disk can't be migrated" 1 "*truncated*" on 3 migrate log h2
 check "so its replica can still be started" eval 'quiet on 3 kill log && quiet on 3 start log --from-replica --yes && await found_records log 1'
 quiet on 3 stop log && quiet on 3 vm rm log --yes --wait 2>/dev/null
 
+# ---- an overlay that a migration leaves behind ----
+yes base | head -c 2M >"$work/ssd1/base.img"
+require "a machine with an overlay swaps roles" eval 'create_writer thin "" --replica h2 --disk ssd:thin.img,base=ssd:base.img &&
+    await replica_is thin current h2 && quiet on 3 migrate thin h2 && await replica_is thin current h1'
+check "the overlay becomes a flat replica" eval 'test ! -e "$work/ssd1/thin.img.map" && cmp "$work/ssd1/base.img" "$work/ssd1/thin.img"'
+check "from which the machine can start" eval 'quiet on 3 stop thin && await replica_is thin exact h1 &&
+    quiet on 3 start thin --from-replica --yes && await runs_on thin h1'
+quiet on 3 stop thin && quiet on 3 set thin --replica off && quiet on 3 vm rm thin --yes --wait 2>/dev/null
+
 # ---- a migration whose target is lost before its first update ----
 await records_field db wrote wrote >/dev/null
 wrote=$(records_field db wrote wrote)

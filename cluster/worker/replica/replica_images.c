@@ -6,9 +6,11 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/confined_path.h"
+#include "base/files/file_range.h"
 #include "base/files/file_stamp.h"
 #include "base/files/free_space.h"
 #include "base/files/sync_directory.h"
@@ -19,6 +21,7 @@
 #include "host/disks/managed_disks.h"
 #include "host/images/sparse.h"
 #include "host/pools/pools.h"
+#include "host/snapshots/disk_export.h"
 
 // What is at the path of one of the machine's disks.
 struct found_image {
@@ -56,11 +59,24 @@ static bool replica_image_needs_base(const char *path)
     return block_overlay_has_map(path) && block_overlay_find_kind(path, NULL) != BLOCK_OVERLAY_COPY;
 }
 
-// Whether the file can be overwritten in place, and then be used without any other file.
-static bool replica_image_is_plain(const struct found_image *found)
+static int replica_image_ignore(void *opaque, struct block_reader *disk, struct error *err)
+{
+    return 0;
+}
+
+static bool replica_image_is_broken_overlay(const struct disk_config *disk)
+{
+    const int r = replica_image_needs_base(disk->path)
+                      ? disk_export_open_files(disk, replica_image_ignore, NULL, &(struct error){0})
+                      : 0;
+    return r && r != -EBUSY;
+}
+
+// Whether the file has a whole disk, if necessary with its base, and can be updated in place.
+static bool replica_image_is_reusable(const struct found_image *found)
 {
     return found->exists && S_ISREG(found->status.st_mode) && found->status.st_nlink == 1 &&
-           !replica_image_needs_base(found->disk->path);
+           !replica_image_is_broken_overlay(found->disk);
 }
 
 bool replica_image_is_marked(const json_t *image, const struct uuid *machine, enum disk_copy copy)
@@ -164,7 +180,7 @@ json_t *replica_images_find_old_copies(const struct replica_files *replica)
                                found.evidence.label.branch == found.label.branch &&
                                replica_image_was_copied(found.disk->path, &replica->config.uuid,
                                                         json_object_get(replica->job, "failover"));
-        if (!(is_old || is_copied) || !replica_image_is_plain(&found) ||
+        if (!(is_old || is_copied) || !replica_image_is_reusable(&found) ||
             (epoch && found.evidence.epoch != epoch))
             return NULL;
         epoch = found.evidence.epoch;
@@ -279,10 +295,10 @@ static int replica_image_check_takeover(const struct found_image *found, uint64_
                          "'%s' is at least as new as the machine's disk. If the pool is shared, "
                          "don't mark it 'local'",
                          name);
-    if (!found->label.made_by_ferry && !replica_image_is_plain(found))
+    if (!found->label.made_by_ferry && !replica_image_is_reusable(found))
         return error_set(err, EEXIST,
-                         "cannot replace '%s' because ferry didn't create it and it's a link or an "
-                         "overlay. Rename the file",
+                         "cannot replace '%s' because ferry didn't create it and it's a link or a "
+                         "damaged overlay. Rename the file",
                          name);
     return pool_check_not_base(found->disk->path, true, err);
 }
@@ -313,7 +329,7 @@ static int replica_image_take_over(struct replica_files *replica, const json_t *
     if (!r && is_lost)
         r = replica_files_invalidate(replica, path, err)
                 ?: replica_image_move_aside(path, &found.evidence, err);
-    else if (!r && !replica_image_is_plain(&found))
+    else if (!r && !replica_image_is_reusable(&found))
         r = disk_files_delete(path, &spare, err);
     r = r ?: pool_check_mounted(path, err) ?: pool_make_directory_of(path, machine, err);
     r = r ?: managed_disk_mark(path, machine, DISK_COPY_REPLICA, epoch, err);
@@ -324,16 +340,43 @@ static int replica_image_take_over(struct replica_files *replica, const json_t *
     return r;
 }
 
+static int replica_image_store(void *opaque, const uint8_t *data, size_t length, uint64_t offset)
+{
+    const int *fd = opaque;
+    return bytes_are_zero(data, length)
+               ? file_range_zero(*fd, length, offset)
+               : free_space_check(*fd, length) ?: file_range_write(*fd, data, length, offset);
+}
+
+// Copies the base's blocks into the overlay at `path`. Until the map is deleted, this doesn't
+// change the disk's contents, so it's safe to interrupt.
+static int replica_image_flatten(void *path, struct block_reader *disk, struct error *err)
+{
+    auto_close int fd = path_open(path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0);
+    int r = fd < 0 ? fd : block_reader_visit(disk, 0, disk->size, replica_image_store, &fd);
+    if (!r && (ftruncate(fd, (off_t)disk->size) != 0 || fsync(fd) != 0)) // removes an overlay mark
+        r = -errno;
+    r = r ?: disk_files_delete_side_file(path, ".map", NULL) ?: sync_directory_of(path);
+    return r ? error_set_errno(err, -r, "cannot copy the base image into '%s'", basename(path)) : 0;
+}
+
 int replica_image_open(struct replica_files *replica, const json_t *image, struct error *err)
 {
     struct found_image found;
     replica_image_examine(replica, image, &found);
     const char *path = found.disk->path;
+    // An image that an update has completed is flat, whatever map a canceled failover left.
+    const bool is_flat = json_object_get(
+        json_list_find(json_object_get(replica->state, "images"), "path", path), "size");
     const bool is_ready = found.exists && found.is_own &&
                           found.evidence.copy == DISK_COPY_REPLICA &&
                           uuid_equal(&found.evidence.label.uuid, &found.label.uuid) &&
-                          found.evidence.label.branch == found.label.branch;
+                          found.evidence.label.branch == found.label.branch &&
+                          (is_flat || !replica_image_is_broken_overlay(found.disk));
     if (!is_ready && replica_image_take_over(replica, image, err))
+        return -err->code;
+    if (!is_flat && replica_image_needs_base(path) &&
+        disk_export_open_files(found.disk, replica_image_flatten, found.disk->path, err))
         return -err->code;
     const int fd = path_open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0);
     if (fd < 0)
@@ -351,9 +394,9 @@ int replica_image_promote(const struct replica_files *replica, const json_t *ima
     auto_close int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0);
     if (fd < 0)
         return error_set_errno(err, -fd, "cannot open '%s'", path);
-    // If the configuration names a base, a map has to record that the image doesn't need it.
+    // If the configuration names a base, a flat image needs a map that says so.
     const struct disk_config *disk = machine_config_find_path(&replica->config, path);
-    if (disk && disk->base &&
+    if (disk && disk->base && block_overlay_find_kind(path, NULL) != BLOCK_OVERLAY_NEEDED &&
         block_overlay_create_map(path, fd, (uint64_t)lseek(fd, 0, SEEK_END), NULL, NULL, err))
         return -err->code;
     return managed_disk_mark(path, &replica->config.uuid, DISK_COPY_UNDECIDED,
