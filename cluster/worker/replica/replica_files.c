@@ -278,9 +278,7 @@ static int replica_files_check_pools(const struct replica_files *replica, struct
         if (json_field_number(replica->job, "copied") >> i & 1 &&
             pool_check_mounted(replica->config.disks[i].path, err))
             return -err->code;
-    return pool_check_mounted(json_field_text(replica->job, "directory"), err)
-               ?: storage_markers_check(&replica->config, json_object_get(replica->job, "storage"),
-                                        err);
+    return storage_markers_check(&replica->config, json_object_get(replica->job, "storage"), err);
 }
 
 int replica_files_apply(struct replica_files *replica, struct error *err)
@@ -734,11 +732,9 @@ int replica_files_describe(json_t *job, json_t **result, struct error *err)
     if (machine_config_read(&config, json_object_get(job, "description"), ORIGIN_HOST, err))
         return -err->code;
     if (!replica_files_match(state, &config.uuid, true)) {
-        struct replica_files unopened = {.job = job, .config = config};
-        json_auto_t *recorded = replica_images_describe_recorded(&unopened);
-        unopened.begun = recorded;
         json_decref(state);
-        state = replica_images_find_old_copies(&unopened);
+        state =
+            replica_images_find_old_copies(&(struct replica_files){.job = job, .config = config});
     }
     if (replica_files_check_complete(state, &config, job, err))
         return -err->code;
@@ -774,7 +770,6 @@ int replica_files_promote(const json_t *job, uint64_t *time_ms, bool *is_modifie
     // If the holder was lost before its first update, the copies that it left here are the replica.
     if (!replica_files_match(replica.state, &replica.config.uuid, true)) {
         json_decrefp(&replica.state);
-        replica.begun = replica_images_describe_recorded(&replica);
         if (replica_files_fail(replica_files_adopt_old_copies(&replica), err))
             return -err->code;
     }

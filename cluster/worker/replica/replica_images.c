@@ -133,20 +133,12 @@ static int replica_image_mark_if_copied(const char *path, const struct uuid *mac
                : 0;
 }
 
-int replica_images_mark_copied(const struct replica_files *replica, struct error *err)
+// Returns the update's "images". A failover has no update, so it uses the disks that the cluster
+// last recorded. The caller owns the reference.
+static json_t *replica_images_list(const struct replica_files *replica)
 {
-    const json_t *image, *failover = json_object_get(replica->job, "failover");
-    size_t i;
-    json_array_foreach (json_object_get(replica->begun, "images"), i, image)
-        if (replica_image_mark_if_copied(
-                replica->config.disks[json_field_number(image, "index")].path,
-                &replica->config.uuid, failover, err))
-            return -err->code;
-    return 0;
-}
-
-json_t *replica_images_describe_recorded(const struct replica_files *replica)
-{
+    if (replica->begun)
+        return json_incref(json_object_get(replica->begun, "images"));
     json_t *images = json_array();
     struct disk_expectation expected;
     char uuid[UUID_TEXT_SIZE];
@@ -159,16 +151,29 @@ json_t *replica_images_describe_recorded(const struct replica_files *replica)
                                                     uuid_format(&disk->uuid, uuid), "branch",
                                                     (json_int_t)disk->branch));
     }
-    return json_pack("{s:o}", "images", images);
+    return images;
+}
+
+int replica_images_mark_copied(const struct replica_files *replica, struct error *err)
+{
+    json_auto_t *disks = replica_images_list(replica);
+    const json_t *image, *failover = json_object_get(replica->job, "failover");
+    size_t i;
+    json_array_foreach (disks, i, image)
+        if (replica_image_mark_if_copied(
+                replica->config.disks[json_field_number(image, "index")].path,
+                &replica->config.uuid, failover, err))
+            return -err->code;
+    return 0;
 }
 
 json_t *replica_images_find_old_copies(const struct replica_files *replica)
 {
-    json_auto_t *images = json_array();
+    json_auto_t *disks = replica_images_list(replica), *images = json_array();
     const json_t *image;
     uint64_t epoch = 0, time_ms = 0;
     size_t i;
-    json_array_foreach (json_object_get(replica->begun, "images"), i, image) {
+    json_array_foreach (disks, i, image) {
         struct found_image found;
         replica_image_examine(replica, image, &found);
         // A disk may have been added later, which leaves the other copies consistent.

@@ -8,15 +8,12 @@
 bool replica_image_is_marked(const json_t *image, const struct uuid *machine, enum disk_copy copy);
 // Whether such an entry describes an old copy from this epoch that nothing has written to.
 bool replica_image_is_old_copy(const json_t *image, const struct uuid *machine, uint64_t epoch);
-// Returns a new request for replica_files_begin() that describes the disks as the cluster last
-// recorded them, for use when there's no sender.
-json_t *replica_images_describe_recorded(const struct replica_files *replica);
-// Marks each of the update's files as an old copy if a lossless failover left it and it's
+// Marks each of the machine's disk files as an old copy if a lossless failover left it and it's
 // unchanged. Any other file from before a failover is later kept as a lost disk. Returns 0 or
 // -errno with a message.
 int replica_images_mark_copied(const struct replica_files *replica, struct error *err);
-// If the update's disks that have a file here are all whole, unchanged copies from a migration or a
-// lossless failover, returns a new state that describes them. Otherwise, or if there are none,
+// If the machine's disks that have a file here are all whole, unchanged copies from a migration or
+// a lossless failover, returns a new state that describes them. Otherwise, or if there are none,
 // returns NULL. Doesn't change any files.
 json_t *replica_images_find_old_copies(const struct replica_files *replica);
 // Opens and locks the image for an entry of the update's "images", after making sure that the file
