@@ -57,7 +57,7 @@ require "a machine with an overlay swaps roles" eval 'create_writer thin "" --re
 check "the overlay becomes a flat replica" eval 'test ! -e "$work/ssd1/thin.img.map" && cmp "$work/ssd1/base.img" "$work/ssd1/thin.img"'
 check "from which the machine can start" eval 'quiet on 3 stop thin && await replica_is thin exact h1 &&
     quiet on 3 start thin --from-replica --yes && await runs_on thin h1'
-quiet on 3 stop thin && quiet on 3 set thin --replica off && quiet on 3 vm rm thin --yes --wait 2>/dev/null
+quiet on 3 stop thin && quiet on 3 set thin --replica off 2>/dev/null && quiet on 3 vm rm thin --yes --wait 2>/dev/null
 
 # ---- a migration whose target is lost before its first update ----
 await records_field db wrote wrote >/dev/null
@@ -79,6 +79,7 @@ check "and keeps its own disks" test -e "$work/ssd2/$disk".lost-*[0-9]
 # ---- the same after a failover that lost nothing ----
 wrote=$(records_field db wrote wrote)
 require "the holder shuts down" eval 'quiet on 1 cluster shutdown && power_off 1 && await runs_on db h2'
+check "a snapshot of a stopped machine points to its replica" await eval 'on 3 snapshot cold late 2>&1 | grep "replica on host .h2.*ferry start cold"'
 quiet on 3 set db --disk ssd:1M 2>/dev/null
 touch "$obstacle"
 host_boot 1

@@ -12,6 +12,7 @@
 #include "cluster/api/methods/api_restart.h"
 #include "cluster/api/reach.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/storage_proofs.h"
 #include "cluster/records/whereabouts.h"
 #include "vmm/config/machine_spec.h"
@@ -61,6 +62,12 @@ const char *api_choose_reader(struct api_call *call, const struct machine_entry 
         return host->name;
     else if (is_stopped && !own_disks_may_have_data(entry))
         return call->api->host; // there is nothing to read yet
+    else if (is_stopped && replica_takes_over(&call->view, entry))
+        error_set(&call->err, EBUSY,
+                  "host '%s' has the disks of '%s' but is unreachable. To use the replica on host "
+                  "'%s', first run: ferry start %s",
+                  entry->owner.holder.host, entry->machine.name, entry->owner.replica.host,
+                  entry->machine.name);
     else
         error_set(&call->err, EBUSY, "host '%s' has the latest data for '%s' but %s%s%s",
                   is_stopped ? where.holder : entry->owner.host, entry->machine.name,
