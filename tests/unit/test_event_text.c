@@ -10,6 +10,12 @@ static const struct {
     const char *event, *sentence; // NULL: none
 } life[] = {
     {"{'event': 'host-joined', 'host': 'h1', 'uuid': ''}", "host h1 joined the cluster"},
+    {"{'event': 'host-changed', 'host': 'h1', 'uuid': ''}", "host h1 is accepting machines"},
+    {"{'event': 'host-changed', 'host': 'h2', 'uuid': ''}", "host h2 is accepting machines"},
+    {"{'event': 'host-changed', 'host': 'h1', 'uuid': ''}", NULL},
+    {"{'event': 'host-changed', 'host': 'h1', 'uuid': '', 'draining': true}",
+     "host h1 is draining"},
+    {"{'event': 'host-changed', 'host': 'h1', 'uuid': ''}", "host h1 is accepting machines"},
     {"{'event': 'desired', 'desired': 'running', 'migrate_to': ''}", "web is scheduled to run"},
     {"{'event': 'owner', 'stage': 'none', 'host': '', 'migration': ''}", NULL},
     {"{'event': 'owner', 'stage': 'assigned', 'host': 'h1', 'migration': ''}", NULL},

@@ -6,6 +6,7 @@
 
 #include "base/json_fields.h"
 #include "cluster/agent/agent_step.h"
+#include "cluster/api/api.h"
 #include "cluster/records/replicas.h"
 #include "tests/unit/run_suite.h"
 
@@ -150,6 +151,23 @@ START_TEST(a_stopped_machine_is_reported_once_its_holder_is_gone_for_good)
     world.hosts[HOLDER].status.declared_dead = _i;
     play((struct fact[FACTS]){LOST, STATE(REPLICA_EXACT)});
     ck_assert_int_eq(replica_verdict(&view, &entry).kind == VERDICT_STUCK, _i);
+}
+END_TEST
+
+static const struct row host_removals[] = {
+    {true, {{0}}},
+    {false, {LOST}},
+    {true, {LOST, SET(hosts[REPLICA].status.declared_dead, true)}},
+    {true, {LOST, TEXT(machine.replica, "")}},
+};
+
+START_TEST(a_host_is_not_removed_while_its_replica_may_be_the_only_copy)
+{
+    static struct api_call call;
+    world.machine.config_text = "{}";
+    play(host_removals[_i].facts);
+    call.view = view;
+    ck_assert_int_eq(api_check_disks(&call, &world.hosts[REPLICA]) == 0, host_removals[_i].holds);
 }
 END_TEST
 
@@ -399,6 +417,8 @@ int main(void)
                         COUNT(takeovers));
     tcase_add_loop_test(tests, a_stopped_machine_is_reported_once_its_holder_is_gone_for_good, 0,
                         2);
+    tcase_add_loop_test(tests, a_host_is_not_removed_while_its_replica_may_be_the_only_copy, 0,
+                        COUNT(host_removals));
     tcase_add_loop_test(tests, a_user_can_only_choose_the_replica_of_a_stopped_machine, 0,
                         COUNT(choices));
     tcase_add_test(tests, an_assumed_swap_only_commits_while_the_recorded_replica_is_fenced);
