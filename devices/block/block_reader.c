@@ -176,6 +176,15 @@ size_t block_reader_find_data(struct block_reader *reader, uint64_t *offset, uin
     return last - first < in_piece ? last - first : in_piece;
 }
 
+uint64_t block_reader_count_data(struct block_reader *reader)
+{
+    uint64_t bytes = 0;
+    for (uint64_t at = 0, n; (n = block_reader_find_data(reader, &at, reader->size)); at += n)
+        bytes += n;
+    block_reader_forget_holes(reader); // a running machine may fill them before they're read
+    return bytes;
+}
+
 void block_reader_forget_holes(struct block_reader *reader)
 {
     for (size_t i = 0; i < reader->count; i++)

@@ -75,6 +75,8 @@ int block_reader_read(const struct block_reader *reader, uint8_t *buffer, size_t
 // *offset at `end`, if there are only holes up to `end`. The data consists of whole blocks, except
 // at `end`, lies within one piece, and may be zero, too.
 size_t block_reader_find_data(struct block_reader *reader, uint64_t *offset, uint64_t end);
+// Returns how many bytes of the disk may be data.
+uint64_t block_reader_count_data(struct block_reader *reader);
 
 // Forgets where the holes are, because a machine has written to the files.
 void block_reader_forget_holes(struct block_reader *reader);

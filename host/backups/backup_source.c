@@ -185,6 +185,8 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
             r = backup_source_open_disk(&b->disks[i], client, err);
         source->disks[i].size = b->disks[i].reader.size;
         source->disks[i].image_fd = b->disks[i].files.fds[BLOCK_IN_IMAGE];
+        if (b->disks[i].files.fds[BLOCK_IN_BASE] >= 0)
+            source->disks[i].base = config->disks[i].base;
     }
     if (!r && client)
         saved_changes_pass(home, client);
@@ -213,6 +215,11 @@ void backup_source_close(struct backup_source *source)
 }
 
 // ---- planning ----
+
+uint64_t backup_source_count_data(struct backup_source *source, unsigned disk)
+{
+    return block_reader_count_data(&source->reading->disks[disk].reader);
+}
 
 int backup_source_set_changes(struct source_disk *disk, const struct change_map *map,
                               uint32_t since, struct error *err)

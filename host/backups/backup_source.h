@@ -35,6 +35,7 @@ struct backup_source_disk {
     uint64_t size;           // bytes
     const char *why_omitted; // NULL, or why the disk isn't open, and must not be planned
     int image_fd;            // open unless the disk is omitted. It belongs to the source
+    const char *base;        // NULL unless the image is an overlay that needs this file
     bool is_deleted;         // the running machine's image is no longer at any path
     // After backup_source_plan(): NULL if put() gets only the changes. Otherwise put() gets the
     // whole disk, and this is the reason, such as "the machine didn't stop cleanly".
@@ -68,6 +69,8 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
 // as "disk1", if `path` no longer leads to that file. Returns a descriptor, or -1 if the path will
 // do or the process doesn't give the file. `client` may be NULL.
 int backup_source_borrow_file(struct control_client *client, const char *what, const char *path);
+// Returns how many bytes of an open disk, including its base, may be data.
+uint64_t backup_source_count_data(struct backup_source *source, unsigned disk);
 // Includes a disk in the backup, and finds what has changed since an earlier backup's point.
 // `since` may be any text, or NULL for everything.
 int backup_source_plan(struct backup_source *source, unsigned disk, const char *since,

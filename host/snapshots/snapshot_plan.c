@@ -76,10 +76,8 @@ static int plan_measure_qcow2(const struct disk_config *disk, struct control_cli
 {
     struct block_reader reader = {0};
     int r = qcow2_contents_open(&reader, disk, client, err);
-    for (uint64_t at = 0, length; !r && at < reader.size; at += length) {
-        length = block_reader_find_data(&reader, &at, reader.size);
-        *bytes += length;
-    }
+    if (!r)
+        *bytes += block_reader_count_data(&reader);
     block_reader_close(&reader);
     return r;
 }

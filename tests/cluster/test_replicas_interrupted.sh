@@ -33,12 +33,14 @@ quiet on 3 set db --remove disk3 2>/dev/null
 require "the original is accepted again" eval 'quiet on 3 start db && await replica_is db current h2'
 
 # ---- detached disks ----
-require "a machine with three disks is stopped" eval 'create_writer cold "" --replica h2 --disk ssd:doomed.img,size=1M &&
-    quiet on 3 stop cold && await replica_is cold exact h2'
+yes base | head -c 2M | tee "$work/ssd1/base.img" >"$work/ssd1/golden.img"
+require "a machine with four disks is stopped" eval 'create_writer cold "" --replica h2 --disk ssd:doomed.img,size=1M \
+    --disk ssd:orphan.img,base=ssd:golden.img && quiet on 3 stop cold && await replica_is cold exact h2'
 kept=$(machine_field cold 'description.disks[1].path[4:]' 3)
-rm "$work/ssd1/doomed.img"
-quiet on 3 set cold --remove disk1 --remove disk2 2>/dev/null
+rm "$work/ssd1/doomed.img" "$work/ssd1/golden.img"
+quiet on 3 set cold --remove disk1 --remove disk2 --remove disk3 2>/dev/null
 check "detaching a disk that the holder has lost keeps the replica's copy" await eval 'test -s "$work"/ssd2/doomed.img.lost-*[0-9]'
+check "as does detaching an overlay whose base is lost" await eval 'cmp "$work/ssd1/base.img" "$work"/ssd2/orphan.img.lost-*[0-9]'
 check "but not that of an intact disk" await eval '! ls "$work/ssd2/$kept"*'
 
 # ---- a live migration of a truncated disk ----
@@ -51,7 +53,6 @@ check "so its replica can still be started" eval 'quiet on 3 kill log && quiet o
 quiet on 3 stop log && quiet on 3 vm rm log --yes --wait 2>/dev/null
 
 # ---- an overlay that a migration leaves behind ----
-yes base | head -c 2M >"$work/ssd1/base.img"
 require "a machine with an overlay swaps roles" eval 'create_writer thin "" --replica h2 --disk ssd:thin.img,base=ssd:base.img &&
     await replica_is thin current h2 && quiet on 3 migrate thin h2 && await replica_is thin current h1'
 check "the overlay becomes a flat replica" eval 'test ! -e "$work/ssd1/thin.img.map" && cmp "$work/ssd1/base.img" "$work/ssd1/thin.img"'

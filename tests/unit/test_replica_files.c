@@ -886,28 +886,39 @@ static void put_old_overlay(void)
     scene_put("base.img", "base");
     ck_assert_int_eq(truncate("base.img", 4096), 0);
     put_overlay("@", "base.img");
-    auto_close int fd = open(SECOND, O_WRONLY | O_CLOEXEC);
-    ck_assert_int_eq(pwrite(fd, "junk", 4, 8192), 4); // a write that the map didn't record
     put_epoch_file("@", &(struct file){.copy = DISK_COPY_OLD});
 }
 
-// With _i, the first attempt was interrupted after it marked the file.
-START_TEST(an_old_overlay_is_flattened_and_protected)
+// The base isn't needed for updates, so with _i its drive isn't mounted at first.
+START_TEST(an_old_overlay_is_protected_until_its_first_update)
 {
-    char junk[4];
     put_old_overlay();
-    ck_assert_int_eq(link(SECOND ".map", "saved.map"), 0);
+    ck_assert(!_i || rename("base.img", "away.img") == 0);
     ck_assert_int_eq(run_worker(write_update, LATER_EPOCH), 0);
-    if (_i) {
-        ck_assert(link("saved.map", SECOND ".map") == 0 && truncate(SECOND, 0) == 0);
-        ck_assert_int_eq(truncate(SECOND, 1 << 20), 0);
-        ck_assert_int_eq(run_worker(write_update, LATER_EPOCH), 0);
-    }
-    ck_assert(scene_reads(FIRST, "mine") && scene_reads("@", "base") && !scene_has(SECOND ".map"));
-    auto_close int fd = open(SECOND, O_RDONLY | O_CLOEXEC);
-    ck_assert(pread(fd, junk, 4, 8192) == 4 && memcmp(junk, "\0\0\0\0", 4) == 0);
+    ck_assert(!_i || rename("away.img", "base.img") == 0);
+    ck_assert(scene_reads(FIRST, "mine") && !scene_reads("@", "old!"));
     ck_assert_int_eq(run_worker(promote, LATER_EPOCH + 1), 0);
+    ck_assert_int_eq(block_overlay_find_kind(scene_path("@"), NULL), BLOCK_OVERLAY_NEEDED);
+}
+END_TEST
+
+START_TEST(a_committed_update_flattens_an_old_overlay)
+{
+    put_old_overlay();
+    ck_assert_int_eq(run_worker(commit_update, LATER_EPOCH), 0);
+    scene_put("base.img", SCENE_GONE);
+    ck_assert_int_eq(run_worker(promote, LATER_EPOCH + 1), 0);
+    ck_assert(scene_reads("@", "old!"));
     ck_assert_int_eq(block_overlay_find_kind(scene_path("@"), NULL), BLOCK_OVERLAY_COPY);
+}
+END_TEST
+
+START_TEST(an_old_overlay_is_only_updated_if_its_base_fits)
+{
+    put_old_overlay();
+    change(json_array_get(json_object_get(request, "images"), 1), "{'stored': 1000000000000000}");
+    ck_assert_int_eq(run_worker(begin_update, LATER_EPOCH), ENOSPC);
+    ck_assert_int_eq(run_worker(promote, LATER_EPOCH + 1), 0);
 }
 END_TEST
 
@@ -1058,7 +1069,9 @@ int main(void)
     tcase_add_loop_test(tests, a_noted_time_only_applies_to_the_state_that_was_exact, 0, 2);
     tcase_add_test(tests, a_promoted_overlay_does_not_need_its_base);
     tcase_add_test(tests, an_unfinished_map_does_not_discard_a_complete_replica);
-    tcase_add_loop_test(tests, an_old_overlay_is_flattened_and_protected, 0, 2);
+    tcase_add_loop_test(tests, an_old_overlay_is_protected_until_its_first_update, 0, 2);
+    tcase_add_test(tests, a_committed_update_flattens_an_old_overlay);
+    tcase_add_test(tests, an_old_overlay_is_only_updated_if_its_base_fits);
     tcase_add_loop_test(tests, a_failover_can_use_an_old_overlay_only_with_its_base, 0, 2);
     tcase_add_test(tests, the_old_epoch_leaves_a_promoted_replica_ready_for_a_start);
     tcase_add_test(tests, a_later_epoch_takes_a_promoted_replica_back_without_a_gap);

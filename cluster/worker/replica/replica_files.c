@@ -19,8 +19,9 @@
 #include "base/units.h"
 #include "cluster/worker/replica/replica_images.h"
 #include "cluster/worker/replica/replica_job.h"
+#include "devices/block/block_overlay.h"
 #include "host/backups/backup_source.h"
-#include "host/disks/disk_files.h"
+#include "host/disks/disk_files_managed.h"
 #include "host/disks/managed_disks.h"
 #include "host/disks/storage_marker.h"
 #include "host/images/sparse.h"
@@ -234,11 +235,14 @@ static int replica_files_replay(const struct replica_files *replica, const json_
     size_t i;
     memset(fds, 0xff, sizeof(fds)); // all -1
     json_array_foreach (json_object_get(state, "images"), i, image) {
-        const int fd =
-            path_open(json_field_text(image, "path"), O_WRONLY | O_CLOEXEC | O_NOFOLLOW, 0);
+        const char *path = json_field_text(image, "path");
+        const int fd = path_open(path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW, 0);
         fds[json_field_number(image, "index") % MACHINE_DISKS_LIMIT] = fd;
         if (!r && (fd < 0 || ftruncate(fd, (off_t)json_field_number(image, "size")) != 0))
             r = -errno;
+        // An overlay's first update includes the blocks of its base, which makes the image flat.
+        if (!r && block_overlay_has_map(path))
+            r = disk_files_delete_side_file(path, ".map", NULL) ?: sync_directory_of(path);
     }
     fds[REPLICA_VARIABLES] = replica_files_open_own(replica, "variables");
     if (!r &&
@@ -448,7 +452,8 @@ static int replica_files_open_update(struct replica_files *replica, uint64_t *mi
     return replica_files_fail(MIN(variables, 0), err);
 }
 
-// A first copy that can't be completed would only take the space that the pool's machines need.
+// A first copy that can't be completed would only take the space that the pool's machines need. An
+// adopted overlay receives its base's blocks through the log, so they need space twice.
 static int replica_files_check_space(const struct replica_files *replica, struct error *err)
 {
     uint64_t needed = 0; // by the latest disks on `device`
@@ -456,12 +461,15 @@ static int replica_files_check_space(const struct replica_files *replica, struct
     const json_t *image;
     size_t i;
     json_array_foreach (json_object_get(replica->begun, "images"), i, image) {
-        const struct replica_file *file = &replica->files[json_field_number(image, "index")];
+        const uint64_t index = json_field_number(image, "index");
         const uint64_t stored = json_field_number(image, "stored");
+        const struct replica_file *file = &replica->files[index];
         struct stat st;
-        if (!file->is_direct || fstat(file->fd, &st) != 0 || stored <= (uint64_t)st.st_blocks * 512)
+        if (!stored || fstat(file->fd, &st) != 0 || stored <= (uint64_t)st.st_blocks * 512 ||
+            !(file->is_direct || block_overlay_has_map(replica->config.disks[index].path)))
             continue;
-        needed = (st.st_dev == device ? needed : 0) + stored - (uint64_t)st.st_blocks * 512;
+        needed = (st.st_dev == device ? needed : 0) +
+                 (stored - (uint64_t)st.st_blocks * 512) * (file->is_direct ? 1 : 2);
         device = st.st_dev;
         char size[32];
         if (free_space_check(file->fd, needed))
@@ -620,9 +628,10 @@ int replica_files_commit(struct replica_files *replica, const json_t *request, j
             json_string_value(json_array_get(json_object_get(request, "points"), i));
         json_array_append_new(
             images,
-            json_pack("{s:I, s:s, s:s, s:s, s:I, s:s*}", "index", (json_int_t)index, "source",
-                      json_field_text(image, "source"), "path", replica->config.disks[index].path,
-                      "uuid", json_field_text(image, "uuid"), "size",
+            json_pack("{s:I, s:s, s:O*, s:s, s:s, s:I, s:s*}", "index", (json_int_t)index, "source",
+                      json_field_text(image, "source"), "base", json_object_get(image, "base"),
+                      "path", replica->config.disks[index].path, "uuid",
+                      json_field_text(image, "uuid"), "size",
                       (json_int_t)replica->files[index].size, "point", point));
     }
     if (replica_files_keep_lost(replica, json_object_get(request, "lost"), images, err))
@@ -703,12 +712,16 @@ static int replica_files_check_complete(const json_t *state, const struct machin
             err, ESTALE,
             "the replica is older than the cluster expected. To use it anyway, stop the "
             "machine and run `ferry start --from-replica`");
-    for (unsigned i = 0; i < config->disk_count; i++)
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        if (json_field_number(job, "copied") >> i & 1 &&
+            replica_image_check_overlay(&config->disks[i], err))
+            return -err->code;
         if (!replica_files_have_disk(state, &config->disks[i], i, job))
             return error_set(err, ENOENT,
                              "the replica doesn't include disk%u yet. To start without that disk, "
                              "remove it with `ferry set`",
                              config->disks[i].number);
+    }
     return 0;
 }
 

@@ -6,11 +6,9 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/confined_path.h"
-#include "base/files/file_range.h"
 #include "base/files/file_stamp.h"
 #include "base/files/free_space.h"
 #include "base/files/sync_directory.h"
@@ -59,24 +57,11 @@ static bool replica_image_needs_base(const char *path)
     return block_overlay_has_map(path) && block_overlay_find_kind(path, NULL) != BLOCK_OVERLAY_COPY;
 }
 
-static int replica_image_ignore(void *opaque, struct block_reader *disk, struct error *err)
-{
-    return 0;
-}
-
-static bool replica_image_is_broken_overlay(const struct disk_config *disk)
-{
-    const int r = replica_image_needs_base(disk->path)
-                      ? disk_export_open_files(disk, replica_image_ignore, NULL, &(struct error){0})
-                      : 0;
-    return r && r != -EBUSY;
-}
-
 // Whether the file has a whole disk, if necessary with its base, and can be updated in place.
 static bool replica_image_is_reusable(const struct found_image *found)
 {
     return found->exists && S_ISREG(found->status.st_mode) && found->status.st_nlink == 1 &&
-           !replica_image_is_broken_overlay(found->disk);
+           (found->disk->base || !replica_image_needs_base(found->disk->path));
 }
 
 bool replica_image_is_marked(const json_t *image, const struct uuid *machine, enum disk_copy copy)
@@ -302,8 +287,8 @@ static int replica_image_check_takeover(const struct found_image *found, uint64_
                          name);
     if (!found->label.made_by_ferry && !replica_image_is_reusable(found))
         return error_set(err, EEXIST,
-                         "cannot replace '%s' because ferry didn't create it and it's a link or a "
-                         "damaged overlay. Rename the file",
+                         "cannot replace '%s' because ferry didn't create it and it's a link or an "
+                         "overlay. Rename the file",
                          name);
     return pool_check_not_base(found->disk->path, true, err);
 }
@@ -345,43 +330,16 @@ static int replica_image_take_over(struct replica_files *replica, const json_t *
     return r;
 }
 
-static int replica_image_store(void *opaque, const uint8_t *data, size_t length, uint64_t offset)
-{
-    const int *fd = opaque;
-    return bytes_are_zero(data, length)
-               ? file_range_zero(*fd, length, offset)
-               : free_space_check(*fd, length) ?: file_range_write(*fd, data, length, offset);
-}
-
-// Copies the base's blocks into the overlay at `path`. Until the map is deleted, this doesn't
-// change the disk's contents, so it's safe to interrupt.
-static int replica_image_flatten(void *path, struct block_reader *disk, struct error *err)
-{
-    auto_close int fd = path_open(path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0);
-    int r = fd < 0 ? fd : block_reader_visit(disk, 0, disk->size, replica_image_store, &fd);
-    if (!r && (ftruncate(fd, (off_t)disk->size) != 0 || fsync(fd) != 0)) // removes an overlay mark
-        r = -errno;
-    r = r ?: disk_files_delete_side_file(path, ".map", NULL) ?: sync_directory_of(path);
-    return r ? error_set_errno(err, -r, "cannot copy the base image into '%s'", basename(path)) : 0;
-}
-
 int replica_image_open(struct replica_files *replica, const json_t *image, struct error *err)
 {
     struct found_image found;
     replica_image_examine(replica, image, &found);
     const char *path = found.disk->path;
-    // An image that an update has completed is flat, whatever map a canceled failover left.
-    const bool is_flat = json_object_get(
-        json_list_find(json_object_get(replica->state, "images"), "path", path), "size");
     const bool is_ready = found.exists && found.is_own &&
                           found.evidence.copy == DISK_COPY_REPLICA &&
                           uuid_equal(&found.evidence.label.uuid, &found.label.uuid) &&
-                          found.evidence.label.branch == found.label.branch &&
-                          (is_flat || !replica_image_is_broken_overlay(found.disk));
+                          found.evidence.label.branch == found.label.branch;
     if (!is_ready && replica_image_take_over(replica, image, err))
-        return -err->code;
-    if (!is_flat && replica_image_needs_base(path) &&
-        disk_export_open_files(found.disk, replica_image_flatten, found.disk->path, err))
         return -err->code;
     const int fd = path_open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0);
     if (fd < 0)
@@ -390,6 +348,23 @@ int replica_image_open(struct replica_files *replica, const json_t *image, struc
         return fd;
     close(fd);
     return -err->code;
+}
+
+static int replica_image_ignore(void *opaque, struct block_reader *disk, struct error *err)
+{
+    return 0;
+}
+
+int replica_image_check_overlay(const struct disk_config *disk, struct error *err)
+{
+    if (block_overlay_find_kind(disk->path, NULL) != BLOCK_OVERLAY_NEEDED)
+        return 0;
+    struct error why = {0};
+    const int r = disk_export_open_files(disk, replica_image_ignore, NULL, &why);
+    return r && r != -EBUSY // a receiver has the lock
+               ? error_set(err, ENOENT, "the replica of disk%u still needs its base image: %s",
+                           disk->number, why.message)
+               : 0;
 }
 
 int replica_image_promote(const struct replica_files *replica, const json_t *image,

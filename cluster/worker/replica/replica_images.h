@@ -17,12 +17,15 @@ int replica_images_mark_copied(const struct replica_files *replica, struct error
 // returns NULL. Doesn't change any files.
 json_t *replica_images_find_old_copies(const struct replica_files *replica);
 // Opens and locks the image for an entry of the update's "images", after making sure that the file
-// at its path belongs to the replica and is flat. Returns a descriptor, or -errno with a message.
+// at its path belongs to the replica. Returns a descriptor, or -errno with a message.
 int replica_image_open(struct replica_files *replica, const json_t *image, struct error *err);
 // Returns a new unnamed file if the read-only file at `path` is missing, and -ENOENT if it matches
 // `wanted`, an entry of the update's "files". Otherwise returns another -errno with a message.
 int replica_image_open_read_only(const struct replica_files *replica, const char *path,
                                  const json_t *wanted, struct error *err);
+// An adopted overlay depends on its base until the first update. Returns -ENOENT with a message if
+// the disk's image is such an overlay and can't be read, and otherwise 0.
+int replica_image_check_overlay(const struct disk_config *disk, struct error *err);
 // Turns one image of the replica's state into a disk that a forced start can claim. May be
 // repeated. Returns 0 or -errno with a message.
 int replica_image_promote(const struct replica_files *replica, const json_t *image,

@@ -18,6 +18,7 @@
 #include "cluster/worker/replica/replica_files.h"
 #include "cluster/worker/replica/replica_job.h"
 #include "cluster/worker/snapshot_op.h"
+#include "devices/block/block_overlay.h"
 #include "host/backups/backup_source.h"
 #include "host/disks/managed_disks.h"
 #include "host/machines/machine_client.h"
@@ -251,27 +252,38 @@ static int replica_sender_send_missing_files(struct replica_sender *s, struct er
 
 // ---- one update ----
 
+// Returns the point in the disk's change map that the replica corresponds to, or NULL.
+static const char *replica_sender_find_point(const struct replica_sender *s, unsigned disk)
+{
+    char uuid[UUID_TEXT_SIZE];
+    const json_t *image =
+        json_list_find(json_object_get(s->state, "images"), "uuid",
+                       uuid_format(&s->op.config.disks[disk].identity.uuid, uuid));
+    return json_string_value(json_object_get(image, "point"));
+}
+
 // Returns the request for replica_files_begin(), or NULL with an error.
-static json_t *replica_sender_describe(const struct replica_sender *s, struct error *err)
+static json_t *replica_sender_describe(struct replica_sender *s, struct error *err)
 {
     json_auto_t *images = json_array(), *files = json_array();
     const json_t *path;
     char uuid[UUID_TEXT_SIZE];
     size_t i;
     for (unsigned disk = 0; disk < s->op.config.disk_count; disk++) {
-        const struct disk_identity *identity = &s->op.config.disks[disk].identity;
-        if (s->op.config.disks[disk].no_backup)
+        const struct disk_config *config = &s->op.config.disks[disk];
+        const struct disk_identity *identity = &config->identity;
+        if (config->no_backup)
             continue;
         // Counting is slow, and only a first copy needs the result.
         const uint64_t stored =
-            s->state ? 0 : file_range_count_data(s->source.disks[disk].image_fd);
-        json_array_append_new(images, json_pack("{s:i, s:s, s:I, s:I, s:b, s:s, s:I}", "index",
-                                                (int)disk, "source", s->op.config.disks[disk].path,
-                                                "size", (json_int_t)s->source.disks[disk].size,
-                                                "stored", (json_int_t)stored, "is_deleted",
-                                                s->source.disks[disk].is_deleted, "uuid",
-                                                uuid_format(&identity->uuid, uuid), "branch",
-                                                (json_int_t)disk_identity_state(identity)));
+            replica_sender_find_point(s, disk) ? 0 : backup_source_count_data(&s->source, disk);
+        json_array_append_new(
+            images, json_pack("{s:i, s:s, s:s*, s:I, s:I, s:b, s:s, s:I}", "index", (int)disk,
+                              "source", config->path, "base", s->source.disks[disk].base, "size",
+                              (json_int_t)s->source.disks[disk].size, "stored", (json_int_t)stored,
+                              "is_deleted", s->source.disks[disk].is_deleted, "uuid",
+                              uuid_format(&identity->uuid, uuid), "branch",
+                              (json_int_t)disk_identity_state(identity)));
     }
     json_array_foreach (json_object_get(s->job.request, "files"), i, path) {
         // The replica may have its copy already, so a deleted ISO doesn't stop the updates.
@@ -315,14 +327,9 @@ static int replica_sender_plan(struct replica_sender *s, struct error *err)
 {
     int r = 0;
     for (unsigned i = 0; i < s->op.config.disk_count && !r; i++) {
-        char uuid[UUID_TEXT_SIZE];
         if (s->op.config.disks[i].no_backup)
             continue;
-        const json_t *image =
-            json_list_find(json_object_get(s->state, "images"), "uuid",
-                           uuid_format(&s->op.config.disks[i].identity.uuid, uuid));
-        r = backup_source_plan(&s->source, i, json_string_value(json_object_get(image, "point")),
-                               err);
+        r = backup_source_plan(&s->source, i, replica_sender_find_point(s, i), err);
         s->is_whole |= s->source.disks[i].why_everything != NULL;
     }
     return r;
@@ -371,17 +378,20 @@ static int replica_sender_await_turn(struct replica_sender *s)
     return fd;
 }
 
-// Returns a new list with the paths of the replica's images whose source is missing or truncated.
+// Returns a new list with the paths of the replica's images whose source is missing or truncated,
+// or is an overlay without its base or map.
 static json_t *replica_sender_list_lost(const struct replica_sender *s)
 {
     json_t *lost = json_array();
     const json_t *image;
     size_t i;
     json_array_foreach (json_object_get(s->state, "images"), i, image) {
-        const char *source = json_field_text(image, "source");
+        const char *source = json_field_text(image, "source"),
+                   *base = json_field_text(image, "base");
         struct stat st;
         if (source[0] &&
-            (stat(source, &st) != 0 || (uint64_t)st.st_size < json_field_number(image, "size")))
+            (stat(source, &st) != 0 || (uint64_t)st.st_size < json_field_number(image, "size") ||
+             (base[0] && (access(base, F_OK) != 0 || !block_overlay_has_map(source)))))
             json_array_append(lost, json_object_get(image, "path"));
     }
     return lost;
