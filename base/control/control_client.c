@@ -363,7 +363,7 @@ const char *control_client_find_code(const char *code)
     static const char *const codes[] = {
         "wrong-state", "not-found", "not-allowed",    "not-supported",  "in-use",     "no-memory",
         "changed",     "exists",    "invalid-params", "no-migration",   "compacted",  "busy",
-        "quota",       "no-room",   "too-large",      "unknown-method", "no-storage",
+        "quota",       "no-room",   "too-large",      "unknown-method", "no-storage", "unconfirmed",
     };
     for (size_t i = 0; code && i < sizeof(codes) / sizeof(codes[0]); i++)
         if (strcmp(codes[i], code) == 0)

@@ -67,6 +67,13 @@ quiet on 1 cluster tenant set acme --cpus 6
 says "the tenant is told how to clone it" 1 "*--disks-only*" as ada clone web/large
 check "it's restored once the machine has grown" eval 'quiet as ada set web --cpus 3 && quiet on 1 restore acme/web large --yes'
 await press acme/web k
+is_shrinking() { on 1 info acme/web | grep "Requested: 1 CPU"; }
+# The pause lets the waiting command see its own request first.
+withdraw_later() { await is_shrinking >/dev/null && sleep 1 && quiet on 1 set acme/web --cpus 3; }
+withdraw_later &
+says "a superseded resize fails, but the disk still grows" 1 "*disk0 size 2 MiB*another request changed*" \
+    on 1 set acme/web --cpus 1 --disk-size 2M --timeout 60s
+wait $!
 waiting=
 for _ in 1 2 3 4; do
     on 1 set acme/web --cpus 1 --timeout 60s >/dev/null 2>&1 &

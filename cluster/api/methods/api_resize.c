@@ -173,16 +173,19 @@ static void api_resize_await_agent(struct api_call *call)
 
 int api_resize_await(struct api_call *call)
 {
+    const char *name = call->resize->name;
     json_t *outcome = NULL;
     api_resize_await_agent(call);
     if (live_resize_finish(&call->resize->plan, call->resize->machine, &outcome, &call->err)) {
-        if (call->err.code == ECANCELED)
-            return api_blame_caller(call, -ECANCELED);
-        log_info("cannot confirm the new size of '%s': %s", call->resize->name, call->err.message);
-        return api_refuse(call, EIO,
-                          "the new size was saved, but the machine didn't confirm it, probably "
-                          "because it migrated or restarted. To check, run: ferry info %s",
-                          call->resize->name);
+        if (call->err.code != ECANCELED) {
+            log_info("cannot confirm the new size of '%s': %s", name, call->err.message);
+            error_set(&call->err, EIO,
+                      "the new size was saved, but the machine didn't confirm it, probably because "
+                      "it migrated or restarted. To check, run: ferry info %s",
+                      name);
+        }
+        call->err.answer = "unconfirmed";
+        return -call->err.code;
     }
     json_object_set_new(call->result, "resize", outcome);
     api_resize_await_agent(call); // so that the caller can use the released capacity right away

@@ -90,7 +90,7 @@ static unsigned answer_status_of(const char *code)
         {"wrong-state", 409},    {"changed", 412},       {"compacted", 410},
         {"no-migration", 404},   {"quota", 409},         {"no-room", 409},
         {"too-large", 413},      {"not-supported", 501}, {"busy", 503},
-        {"in-use", 503},         {"no-memory", 503},
+        {"in-use", 503},         {"no-memory", 503},     {"unconfirmed", 409},
     };
     for (size_t i = 0; i < sizeof(statuses) / sizeof(statuses[0]); i++)
         if (strcmp(statuses[i].code, code) == 0)

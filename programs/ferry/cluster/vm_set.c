@@ -117,10 +117,13 @@ static int vm_set_save_once(struct vm_change *change, struct error *err)
         json_object_del(params, "timeout_ns");
         r = vm_set_call(change, "vm.set", json_copy(params), &result, err);
     }
-    if (r)
+    if (r && !error_is(err, "unconfirmed"))
         return r;
-    set_size_report(o, change->name, json_object_get(result, "resize"), SET_NOW, change->report,
-                    &change->shortfall);
+    if (r) // everything was saved, so the command's other changes still go ahead
+        change->shortfall = *err;
+    else
+        set_size_report(o, change->name, json_object_get(result, "resize"), SET_NOW, change->report,
+                        &change->shortfall);
     const json_t *memory = json_object_get(json_object_get(result, "resize"), "memory");
     if (json_field_flag(memory, "ballooned") && json_field_flag(memory, "reached"))
         fprintf(stderr,
