@@ -30,9 +30,11 @@ static uint64_t sum_of(const json_t *list, const char *key)
 static void print_cpus(const json_t *stats)
 {
     const json_t *vcpus = json_object_get(stats, "vcpus");
+    // As in virsh, this covers the whole process, so it doesn't drop when a vCPU is removed.
+    uint64_t used = output_number_of(json_object_get(stats, "process"), "cpu_ns");
     uint64_t waited = sum_of(vcpus, "run_delay_ns") + sum_of(vcpus, "ferry_steal_ns");
     printf("%-9s %zu, used %.1f s, waited %.1f s for a host CPU, %" PRIu64 " exits\n", "CPUs",
-           json_array_size(vcpus), (double)sum_of(vcpus, "cpu_ns") / 1e9, (double)waited / 1e9,
+           json_array_size(vcpus), (double)used / 1e9, (double)waited / 1e9,
            sum_of(vcpus, "exits_total"));
 }
 

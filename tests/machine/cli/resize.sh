@@ -53,6 +53,16 @@ wait $!
 ferry set deaf --cpus 1 --timeout 10ms >/dev/null 2>&1
 check "even by growth that is deferred" eval 'ferry set deaf --cpus 40 | grep "next start" && info deaf ".size.cpus.requested == 2"'
 
+used_tenths() { ferry stats "$1" | sed -n 's/^CPUs.* used \([0-9]*\)\.\([0-9]\) s.*/\1\2/p'; }
+has_stats() { ferry stats "$1" --format json | jq -e "$2"; }
+require "a second vCPU is busy" eval 'run worker "spin seconds=0" --cpus 2 --resizable && await has_stats worker ".vcpus[1].cpu_ns > 5e8"'
+ferry set worker --cpus 1 --timeout 10ms >/dev/null 2>&1
+ferry pause worker >/dev/null
+used=$(used_tenths worker)
+require "a reset removes it" eval 'ferry reset worker && await has_stats worker ".vcpus | length == 1"'
+check "but not the CPU time that it used" test "$(used_tenths worker)" -ge "$used"
+ferry kill worker >/dev/null
+
 unnamed=$(ferry run -d --kernel "$GUEST" --append test=cpus --memory 32M --max-cpus 2 2>/dev/null)
 says "an unnamed machine can't defer" 1 "*3 CPUs*requires a restart*maximum of 2 CPUs*" ferry set "$unnamed" --cpus 3
 says "but it can grow" 0 "*2 CPUs: effective now (not saved)*" ferry set "$unnamed" --cpus 2
