@@ -10,7 +10,6 @@
 #include "base/file_symbol.h"
 #include "base/json_fields.h"
 #include "base/log.h"
-#include "base/retry.h"
 #include "base/units.h"
 #include "host/guest/guest_script.h"
 #include "host/machines/machine_client.h"
@@ -230,8 +229,10 @@ int live_resize_plan(struct live_resize *resize, struct control_client *machine,
 
 // ---- the guest agent ----
 
-// Returns a connection to the agent once it's running, or NULL.
-static struct guest_client *live_resize_open_agent(const struct live_resize *resize)
+// Returns a connection to the agent once it's running, or NULL. All waits on that connection share
+// one limit, which is `deadline_ns` unless that leaves too little time for a single attempt.
+static struct guest_client *live_resize_open_agent(const struct live_resize *resize,
+                                                   uint64_t deadline_ns)
 {
     struct control_client *proxy;
     struct guest_client *agent;
@@ -240,8 +241,11 @@ static struct guest_client *live_resize_open_agent(const struct live_resize *res
                     : resize->connect(resize->opaque, &proxy) ||
                           guest_client_open_proxied(&agent, proxy, &ignored))
         return NULL;
-    const uint64_t wait_ms = MAX(resize->timeout_ns / NSEC_PER_MSEC, SHORTEST_AGENT_MS);
-    if (guest_client_await_program(agent, (int)MIN(wait_ms, ACCESS_TIMEOUT_MS), &ignored) == 0)
+    const uint64_t now = clock_monotonic_ns();
+    const uint64_t limit = MAX(deadline_ns, now + SHORTEST_AGENT_MS * NSEC_PER_MSEC);
+    const int wait_ms = MIN(clock_poll_ms(limit - now), ACCESS_TIMEOUT_MS);
+    guest_client_limit(agent, -1, limit);
+    if (guest_client_await_program(agent, wait_ms, &ignored) == 0)
         return agent;
     guest_client_close(agent);
     return NULL;
@@ -253,16 +257,15 @@ static struct guest_client *live_resize_open_agent(const struct live_resize *res
 static int64_t live_resize_bring_online(struct live_resize *resize, const char *resource,
                                         uint64_t size, uint64_t deadline_ns)
 {
-    struct guest_client *agent = resize->has_agent ? live_resize_open_agent(resize) : NULL;
+    struct guest_client *agent =
+        resize->has_agent ? live_resize_open_agent(resize, deadline_ns) : NULL;
     resize->has_agent = agent;
     if (!agent)
         return -1;
     char text[24];
     snprintf(text, sizeof(text), "%" PRIu64, size);
     const struct guest_variable variables[] = {{"RESOURCE", resource}, {"SIZE", text}, {0}};
-    struct retry retry = {.deadline_ns = MAX(deadline_ns, clock_monotonic_ns()),
-                          .pause_ns = ONLINE_PAUSE_MS * NSEC_PER_MSEC};
-    guest_client_limit(agent, -1, retry.deadline_ns + ACCESS_TIMEOUT_MS * NSEC_PER_MSEC);
+    struct retry retry = {.deadline_ns = deadline_ns, .pause_ns = ONLINE_PAUSE_MS * NSEC_PER_MSEC};
     struct guest_script_result result;
     int64_t missing = -1;
     while (!guest_script_query(agent, live_resize_script, variables, &result, &(struct error){0}) &&
@@ -276,10 +279,14 @@ static int64_t live_resize_bring_online(struct live_resize *resize, const char *
     return missing;
 }
 
-void live_resize_prepare_guest(struct live_resize *resize)
+void live_resize_begin(struct live_resize *resize)
 {
+    resize->retry = retry_begin(resize->timeout_ns / NSEC_PER_MSEC, FIRST_PAUSE_MS);
+    resize->retry.longest_pause_ns = LONGEST_PAUSE_MS * NSEC_PER_MSEC;
+    // A hung agent must leave the guest's kernel enough time to plug the memory.
+    const uint64_t share_ns = MIN(resize->timeout_ns / 2, ACCESS_TIMEOUT_MS * NSEC_PER_MSEC);
     if (resize->memory.target > resize->memory.previous)
-        live_resize_bring_online(resize, "memory", 0, 0);
+        live_resize_bring_online(resize, "memory", 0, clock_monotonic_ns() + share_ns);
 }
 
 // ---- the request ----
@@ -342,10 +349,10 @@ static int live_resize_set_balloon(struct control_client *machine, uint64_t byte
 
 // Polls, because the connection belongs to the caller, who may not want events on it.
 static int live_resize_await(const struct live_resize *resize, struct control_client *machine,
-                             const struct size_change *change, struct retry retry, uint64_t *actual,
-                             struct error *err)
+                             const struct size_change *change, uint64_t *actual, struct error *err)
 {
     json_auto_t *status = NULL;
+    struct retry retry = resize->retry;
     const char *resource = change == &resize->memory ? "memory" : "cpus";
     bool was_requested = resize->dir; // a cluster's agent may not have sent the request yet
     *actual = change->previous;
@@ -368,18 +375,19 @@ static int live_resize_await(const struct live_resize *resize, struct control_cl
 }
 
 static int live_resize_await_memory(const struct live_resize *resize,
-                                    struct control_client *machine, struct retry retry,
-                                    uint64_t *actual, struct error *err)
+                                    struct control_client *machine, uint64_t *actual,
+                                    struct error *err)
 {
     const struct size_change *memory = &resize->memory;
     json_auto_t *balloon = NULL;
+    struct retry retry = resize->retry;
     const bool unplugs = memory->target && memory->target < memory->previous;
     // Growth returns the balloon's memory even if the rest is deferred. For an unplug, the machine
     // has already done so.
     const bool deflates = !unplugs && !resize->needs_balloon &&
                           (memory->target || memory->wanted >= memory->previous);
     if ((resize->has_balloon && deflates && live_resize_set_balloon(machine, UINT64_MAX, err)) ||
-        live_resize_await(resize, machine, memory, retry, actual, err))
+        live_resize_await(resize, machine, memory, actual, err))
         return -err->code;
     if (!resize->needs_balloon || !resize->has_balloon || (unplugs && *actual != memory->target))
         return 0;
@@ -397,9 +405,9 @@ static int live_resize_await_memory(const struct live_resize *resize,
 }
 
 // Returns the outcome for one resource, of which the machine has provided `actual`. Whatever the
-// guest agent can't bring online by `deadline_ns` doesn't count.
+// guest agent can't bring online in time doesn't count.
 static json_t *live_resize_confirm(struct live_resize *resize, const struct size_change *change,
-                                   uint64_t actual, uint64_t deadline_ns)
+                                   uint64_t actual)
 {
     if (!change->wanted)
         return NULL;
@@ -407,7 +415,7 @@ static json_t *live_resize_confirm(struct live_resize *resize, const struct size
     // Repeating the current size brings online what an older agent missed after a reboot.
     const bool asks = !change->deferred.code && MIN(actual, change->wanted) >= change->previous;
     const int64_t missing =
-        asks ? live_resize_bring_online(resize, resource, actual, deadline_ns) : 0;
+        asks ? live_resize_bring_online(resize, resource, actual, resize->retry.deadline_ns) : 0;
     if (missing > 0)
         actual -= (uint64_t)missing;
     return json_pack("{s:I, s:I, s:I, s:b, s:s*, s:o*}", "wanted", (json_int_t)change->wanted,
@@ -420,17 +428,13 @@ static json_t *live_resize_confirm(struct live_resize *resize, const struct size
 int live_resize_finish(struct live_resize *resize, struct control_client *machine, json_t **outcome,
                        struct error *err)
 {
-    struct retry retry = retry_begin(resize->timeout_ns / NSEC_PER_MSEC, FIRST_PAUSE_MS);
-    retry.longest_pause_ns = LONGEST_PAUSE_MS * NSEC_PER_MSEC;
     uint64_t cpus = 0, memory = 0;
-    if (live_resize_await_memory(resize, machine, retry, &memory, err) ||
-        live_resize_await(resize, machine, &resize->cpus, retry, &cpus, err))
+    if (live_resize_await_memory(resize, machine, &memory, err) ||
+        live_resize_await(resize, machine, &resize->cpus, &cpus, err))
         return -err->code;
-    json_t *memory_outcome =
-        live_resize_confirm(resize, &resize->memory, memory, retry.deadline_ns);
+    json_t *memory_outcome = live_resize_confirm(resize, &resize->memory, memory);
     json_set_change(memory_outcome, "ballooned", resize->needs_balloon);
-    *outcome = json_pack("{s:o*, s:o*}", "cpus",
-                         live_resize_confirm(resize, &resize->cpus, cpus, retry.deadline_ns),
+    *outcome = json_pack("{s:o*, s:o*}", "cpus", live_resize_confirm(resize, &resize->cpus, cpus),
                          "memory", memory_outcome);
     return *outcome ? 0 : error_set(err, ENOMEM, "out of memory");
 }

@@ -7,6 +7,7 @@
 #pragma once
 
 #include "base/control/control_client.h"
+#include "base/retry.h"
 #include "vmm/config/machine_config.h"
 #include "vmm/runtime_dir.h"
 
@@ -34,6 +35,7 @@ struct live_resize {
     void *opaque;
 
     struct size_change cpus, memory;
+    struct retry retry; // each wait uses a copy, so that they all share one deadline
     bool has_agent; // cleared if the guest agent doesn't respond, so that it's only awaited once
     bool has_balloon;
     bool needs_balloon; // memory.wanted is below the boot size
@@ -44,9 +46,9 @@ struct live_resize {
 // those that 0.4.0 started.
 int live_resize_plan(struct live_resize *resize, struct control_client *machine, struct error *err);
 
-// If the plan adds memory, has the guest agent decide how the guest brings it online. Call this
-// before the request, because a guest that's nearly full would otherwise have to kill processes.
-void live_resize_prepare_guest(struct live_resize *resize);
+// Starts the timeout. If the plan adds memory, also has the guest agent decide how to bring it
+// online. Call this before the request, or a nearly full guest would have to kill processes.
+void live_resize_begin(struct live_resize *resize);
 
 // Requests a plan's targets (0: unchanged) without waiting for the guest. `timeout_ms` applies to
 // each control call. Returns -ENOMEM, with nothing changed, if this host can't spare the memory.

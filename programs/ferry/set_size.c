@@ -3,13 +3,12 @@
 #include <inttypes.h>
 
 #include "base/json_fields.h"
-#include "base/retry.h"
 #include "base/text/text_list.h"
 #include "base/units.h"
 #include "host/machines/machine_client.h"
 #include "programs/ferry/text/output.h"
 
-enum { SIZE_TEXT = 40, BUSY_PAUSE_MS = 100 };
+enum { SIZE_TEXT = 40 };
 
 static const struct size_resource {
     const char *key; // the option, and the member of an outcome
@@ -59,8 +58,8 @@ int set_size_apply(struct control_client *machine, struct live_resize *resize, j
                    struct error *err)
 {
     struct size_change *memory = &resize->memory;
-    live_resize_prepare_guest(resize);
-    struct retry retry = retry_begin(resize->timeout_ns / NSEC_PER_MSEC, BUSY_PAUSE_MS);
+    live_resize_begin(resize);
+    struct retry retry = resize->retry;
     while (
         live_resize_request(machine, resize->cpus.target, memory->target, ACCESS_TIMEOUT_MS, err)) {
         if (err->code == ENOMEM && memory->target) {

@@ -54,7 +54,7 @@ int api_resize_plan(struct api_call *call, struct api_resize *resize)
         error_set(&plan->cpus.deferred, EAGAIN, "the machine is unreachable");
         plan->memory.deferred = plan->cpus.deferred;
     }
-    live_resize_prepare_guest(plan);
+    live_resize_begin(plan);
     call->resize = resize;
     call->err = (struct error){0};
     return 0;

@@ -327,7 +327,7 @@ static int change_live_size(struct libvirt_call *call, struct domain *domain,
     if (change->deferred.code)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE, "cannot change the %s: %s",
                             is_cpus ? "vCPU count" : "memory size", change->deferred.message);
-    live_resize_prepare_guest(resize);
+    live_resize_begin(resize);
     const uint64_t online = resize->memory.target > resize->memory.previous && !resize->has_agent
                                 ? live_resize_read_guest_memory(domain->client)
                                 : 0;

@@ -110,8 +110,15 @@ check "a size that can start is applied" recovers_from 48M 48
 
 # ---- defaults ----
 start_guest_programs
+agent_relay=$!
 check "image-based machines are resizable" eval 'ferry create $command_image --name image && saved image .resizable'
 check "unless the user objects" eval 'ferry create $command_image --name fixed --fixed-size && saved fixed ".resizable == null"'
 check "--fixed-size clears every maximum" eval 'ferry set image --max-cpus 2 --max-memory 1G && saved image ".max_cpus and .max_memory" &&
     ferry set image --fixed-size && saved image "[.resizable, .max_cpus, .max_memory] | any | not"'
+
+# ---- the guest agent ----
+require "a guest's agent responds" eval 'ferry run $command_image --name hung --detach --no-wait && await ferry exec hung -- true'
+kill -STOP $agent_relay
+says "once it hangs, the timeout still applies" 0 "*2 CPUs: effective now*agent isn't available*" timeout 9 ferry set hung --cpus 2 --timeout 100ms
+kill -CONT $agent_relay
 finish
