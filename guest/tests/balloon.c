@@ -5,6 +5,7 @@
 // - churn=1 puts pages into the balloon and takes them back all the time, with half of the range in
 //   the balloon. It checks each page before and after, and exits when the host asks for memory.
 // - available=1 reports the rest of the range as available memory instead of free memory.
+// - keep=1 never takes pages back from the balloon.
 // - mute=1 ignores requests for new statistics.
 // - scatter=1 gives every second page first.
 // - stale=1 also accepts that a page comes back with its old contents.
@@ -113,7 +114,7 @@ static uint64_t balloon_follow(const struct range *range)
         virtio_config_read(&device, CONFIG_NUM_PAGES, &wanted, sizeof(wanted));
         if (wanted > range->pages)
             wanted = (uint32_t)range->pages;
-        if (wanted != size) {
+        if (wanted > size || (wanted < size && !option_number("keep", 0))) {
             balloon_move(range, size, wanted);
             size = wanted;
             most = size > most ? size : most;

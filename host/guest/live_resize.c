@@ -187,9 +187,10 @@ static void live_resize_withdraw_shrink(struct size_change *change, const json_t
         change->target = change->previous;
 }
 
-static void live_resize_defer_paused(struct size_change *change)
+// `usable` is the size that the guest has now, which excludes its balloon.
+static void live_resize_defer_paused(struct size_change *change, uint64_t usable)
 {
-    if (!change->wanted || change->wanted == change->previous ||
+    if (!change->wanted || (change->wanted == change->previous && change->wanted == usable) ||
         (change->deferred.code && (!change->target || change->wanted > change->previous)))
         return;
     change->target = 0;
@@ -219,8 +220,9 @@ int live_resize_plan(struct live_resize *resize, struct control_client *machine,
     live_resize_withdraw_shrink(&resize->cpus, json_object_get(status, "cpus"));
     live_resize_withdraw_shrink(&resize->memory, json_object_get(status, "memory"));
     if (strcmp(json_field_text(summary, "state"), "paused") == 0) {
-        live_resize_defer_paused(&resize->cpus);
-        live_resize_defer_paused(&resize->memory);
+        live_resize_defer_paused(&resize->cpus, resize->cpus.previous);
+        const uint64_t usable = json_field_number(balloon, "current_bytes");
+        live_resize_defer_paused(&resize->memory, usable ?: resize->memory.previous);
     } else if (balloon && live_resize_takes_more(&resize->memory, status, balloon)) {
         return live_resize_check_available(resize, machine, &balloon, start_ns, err);
     }
@@ -389,12 +391,12 @@ static int live_resize_await_memory(const struct live_resize *resize,
     if ((resize->has_balloon && deflates && live_resize_set_balloon(machine, UINT64_MAX, err)) ||
         live_resize_await(resize, machine, memory, actual, err))
         return -err->code;
-    if (!resize->needs_balloon || !resize->has_balloon || (unplugs && *actual != memory->target))
+    if (!resize->has_balloon || (memory->target && *actual != memory->target))
         return 0;
     // A deferred shrink leaves the balloon alone, unless it's only waiting for the driver to load.
     if (memory->deferred.code && memory->deferred.code != ENODEV)
         return 0;
-    int r = live_resize_set_balloon(machine, memory->wanted, err);
+    int r = resize->needs_balloon ? live_resize_set_balloon(machine, memory->wanted, err) : 0;
     while (!r && !memory->deferred.code &&
            !(r = live_resize_ask(machine, "balloon", &balloon, err))) {
         *actual = json_field_number(balloon, "current_bytes");

@@ -84,9 +84,15 @@ says "it can give up less" 0 "*effective now" ferry set busy --memory 52M
 says "and then the rest" 0 "*effective now" ferry set busy --memory 48M
 ferry balloon busy 32M >/dev/null
 says "an excessive request can be relaxed" 1 "*40 MiB: saved, but still in progress*" ferry set busy --memory 40M --timeout 10ms
-require "a ballooned machine can grow" eval 'run soft "balloon size=16M" --balloon --memory 64M --resizable && ferry balloon soft 48M'
+require "a ballooned machine can grow" eval 'run soft "balloon size=16M keep=1" --balloon --memory 64M --resizable && ferry balloon soft 48M'
 ask soft '{"id": 1, "method": "resize", "params": {"memory": 201326592}}' >/dev/null # as a cluster's agent does after a restore
 check "which empties the balloon" info soft '.balloon.target_bytes == .balloon.size_bytes'
+require "a guest never deflates its balloon" eval 'run stuck "balloon size=16M keep=1" --balloon --memory 64M &&
+    await info stuck .balloon.driver && ferry set stuck --memory 56M'
+says "so returning to the boot size falls short" 1 "*still in progress*requested 64 MiB, but the guest has 56 MiB*" \
+    ferry set stuck --memory 64M --timeout 10ms
+ferry pause stuck >/dev/null
+says "or is deferred while the machine is paused" 0 "*next start*paused" ferry set stuck --memory 64M --timeout 10ms
 require "a guest stops sending statistics" run mute "balloon size=16M available=1 mute=1" --balloon --memory 64M
 await info mute .balloon.statistics.available_bytes
 says "so a shrink is deferred" 0 "*next start*didn't report its available memory*" ferry set mute --memory 56M
