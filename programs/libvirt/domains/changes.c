@@ -347,7 +347,7 @@ static int change_live_size(struct libvirt_call *call, struct domain *domain,
 static int change_saved_memory(struct libvirt_call *call, struct domain *domain, uint64_t size)
 {
     const struct machine_config *saved = &domain_select_config(domain, true)->config;
-    const uint64_t maximum = MAX(saved->max_memory, saved->memory);
+    const uint64_t maximum = domain_max_memory(domain_select_config(domain, true));
     struct machine_config changes = {.memory = size, .max_memory = saved->max_memory};
     if (call->flags & MAXIMUM) {
         changes.max_memory = saved->max_memory ? size : 0;
