@@ -2,6 +2,7 @@
 // rewriting and verifying pages all over its blocks, and prints "memory blocks=N" as it does so.
 // - Block 1 is never plugged, so that the region has a hole.
 // - Like Linux, it repeats a request that was "busy" only after a configuration change.
+// - keep=1 never unplugs a block.
 // - reboot=1 resets the machine when an unplug request is "busy".
 // - read=1 submits a disk read as soon as it has a block.
 // - eoi=1 points KVM's PV EOI MSR at its first block, and leaves it there.
@@ -86,6 +87,7 @@ static void memory_follow(void)
     const int generation = device.common->config_generation;
     virtio_config_read(&device, 0, &config, sizeof(config));
     const uint64_t wanted = config.requested / config.block_size;
+    const bool unplugs = blocks > wanted && !option_number("keep", 0);
     unsigned response = ACK;
     if (generation == busy_generation)
         return;
@@ -93,7 +95,7 @@ static void memory_follow(void)
         response = memory_ask(UNPLUG_ALL, 0);
     else if (blocks < wanted && blocks < BLOCKS_MAX && (response = memory_ask(PLUG, blocks)) == ACK)
         passes[blocks++] = 0;
-    else if (blocks > wanted && (response = memory_ask(UNPLUG, blocks - 1)) == ACK)
+    else if (unplugs && (response = memory_ask(UNPLUG, blocks - 1)) == ACK)
         blocks--;
     busy_generation = response == BUSY ? generation : -1;
     if (response == BUSY)

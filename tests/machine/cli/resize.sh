@@ -76,6 +76,12 @@ check "the rounded size is saved" info db '.pending == []'
 says "exceeding the maximum, which was rounded up, is deferred" 0 "*next start*maximum of 2.0 GiB*" ferry set db --memory 3G
 says "going below the boot size needs a balloon" 0 "*next start*reduced to 32 MiB*no balloon driver*32 MiB" ferry set db --memory 24M
 check "but the added memory is unplugged" info db '.memory == 32 * 1048576'
+require "a guest keeps its added memory" eval 'run greedy "memory keep=1" --max-memory 1G && await info greedy .size.memory.driver &&
+    ferry set greedy --memory 160M && not ferry set greedy --memory 32M --timeout 10ms'
+says "growth is deferred if the host is short of memory" 0 "*next start*safety margin*" \
+    env FERRY_RAM_MARGIN=1024T ferry set greedy --memory 288M
+check "but still withdraws the shrink" info greedy '.size.memory.requested == 160 * 1048576'
+ferry kill greedy >/dev/null
 require "a guest has 16 MiB to spare" run busy "balloon size=16M available=1" --balloon --memory 64M
 await info busy .balloon.statistics.available_bytes
 says "so it isn't asked for more" 0 "*next start*only has 16 MiB available*" ferry set busy --memory 40M
