@@ -74,6 +74,13 @@ withdraw_later &
 says "a superseded resize fails, but the disk still grows" 1 "*disk0 size 2 MiB*another request changed*" \
     on 1 set acme/web --cpus 1 --disk-size 2M --timeout 60s
 wait $!
+check "the previous size withdraws a shrink" not is_shrinking
+quiet on 1 set acme/web --cpus 1 --timeout 100ms 2>/dev/null
+require "another shrink is unfinished" await is_shrinking
+quiet on 1 set acme/web --host h1
+says "growth is deferred" 0 "*next start*placement requirements*" on 1 set acme/web --cpus 4
+check "but withdraws that shrink, too" await not is_shrinking
+quiet on 1 set acme/web --any-host
 waiting=
 for _ in 1 2 3 4; do
     on 1 set acme/web --cpus 1 --timeout 60s >/dev/null 2>&1 &
