@@ -191,6 +191,15 @@ reports_panic() { on 1 cluster status | grep -q "broken.*panicked"; }
 check "which the status reports" await reports_panic
 remove broken
 
+require "a guest ignores the power button" create slow cpus --max-cpus 2
+on 1 restart slow --timeout 10m >/dev/null 2>&1 &
+restarting=$!
+is_restarting() { on 1 cluster api operation.list state=running | grep vm.restart; }
+await is_restarting
+says "so a resize during its restart is deferred with a reason" 0 "*next start*because*stopping*" on 1 set slow --cpus 2
+remove slow
+wait $restarting
+
 require "a tenant's machine has no agent" create app cpus --tenant acme --max-cpus 2
 says "so the tenant is told what to run in the guest" 0 "app: 2 CPUs: effective now*in the guest: *cpu*/online*" as ada set app --cpus 2
 socket=$work/run$(host_of acme/app)/$(machine_field acme/app uuid)/control.sock

@@ -31,9 +31,8 @@ int api_resize_plan(struct api_call *call, struct api_resize *resize)
     // vm.set reports invalid fields later.
     machine_spec_read(&next, json_object_get(call->params, "next"), NULL);
     const config_members sizes = next.given & ~next.faulty & (CONFIG_CPUS | CONFIG_MEMORY);
-    if (!sizes || entry->owner.stage != OWNER_STARTED || entry->owner.offline ||
-        record_view_owner_is_over(&call->view, &entry->owner) ||
-        machine_record_ends_guest(&entry->machine))
+    if (!sizes || entry->owner.stage == OWNER_NONE || entry->owner.offline ||
+        record_view_owner_is_over(&call->view, &entry->owner))
         return 0;
     const struct live_resize wanted = {
         .name = resize->name,
@@ -47,9 +46,12 @@ int api_resize_plan(struct api_call *call, struct api_resize *resize)
     };
     *resize = (struct api_resize){.epoch = entry->owner.epoch, .plan = wanted};
     record_name_of(entry->machine.tenant, entry->machine.name, resize->name);
-    // If the machine is unreachable, its size can still be changed for the next start.
-    if (reach_control(call, &resize->machine) ||
-        live_resize_plan(plan, resize->machine, &call->err)) {
+    // Without a plan from the machine, its size can still be changed for the next start.
+    if (entry->owner.stage != OWNER_STARTED || machine_record_ends_guest(&entry->machine)) {
+        live_resize_defer(&plan->cpus, "the machine is starting or stopping");
+        plan->memory.deferred = plan->cpus.deferred;
+    } else if (reach_control(call, &resize->machine) ||
+               live_resize_plan(plan, resize->machine, &call->err)) {
         *plan = wanted;
         error_set(&plan->cpus.deferred, EAGAIN, "the machine is unreachable");
         plan->memory.deferred = plan->cpus.deferred;

@@ -106,7 +106,7 @@ static int vm_set_save_once(struct vm_change *change, struct error *err)
         json_pack("{s:O, s:o, s:o*}", "revision", json_object_get(change->machine, "revision"),
                   "next", machine_spec_changes(&after, changed), "use_room",
                   o->use_spare_capacity ? json_true() : NULL);
-    if (sizes && change->running) {
+    if (sizes) {
         json_object_set_new(params, "live", json_true());
         json_field_set_number(params, "timeout_ns",
                               MIN(o->timeout_ns, API_DEVICE_SECONDS * NSEC_PER_SEC));
