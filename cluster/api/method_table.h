@@ -408,8 +408,8 @@ const struct api_method_entry api_methods[] = {
             USE_SPARE),
      RESULT({"running", API_BOOLEAN, "the machine has a host"},
             {"resize", API_OBJECT,
-             "with `live`, if the machine is running: the [outcome](cluster.md#live-resizing). To "
-             "query it again, repeat the request without its `Idempotency-Key`",
+             "with `live`, if the machine is running: the [outcome](cluster.md#live-resizing). A "
+             "retry only includes it once the first request has finished",
              OPTIONAL},
             LACKS_FAILOVER)},
     {"vm.rules", METHOD(api_vm_rules), API_OPERATOR, .slow = true, .verb = "PATCH",

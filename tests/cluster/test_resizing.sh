@@ -81,6 +81,13 @@ quiet on 1 set acme/web --host h1
 says "growth is deferred" 0 "*next start*placement requirements*" on 1 set acme/web --cpus 4
 check "but withdraws that shrink, too" await not is_shrinking
 quiet on 1 set acme/web --any-host
+grow_once() {
+    on 1 cluster api vm.set name=acme/web "revision=$revision" 'next={"cpus":4}' live=true request=order-7 --format json |
+        jq -r '.resize.cpus | "\(.previous) to \(.actual)"'
+}
+revision=$(machine_field acme/web revision)
+says "a request with an ID has an outcome" 0 "3 to 4" grow_once
+says "which a retry receives as well" 0 "3 to 4" grow_once
 waiting=
 for _ in 1 2 3 4; do
     on 1 set acme/web --cpus 1 --timeout 60s >/dev/null 2>&1 &

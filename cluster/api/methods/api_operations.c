@@ -163,6 +163,20 @@ int api_operation_add(struct api_call *call, struct change *change)
     return 0;
 }
 
+void api_operation_update(struct api_call *call)
+{
+    struct change change;
+    char key[RECORD_NAME_SIZE];
+    uint64_t revision;
+    if (!call->id[0])
+        return;
+    free(call->operation.result);
+    call->operation.result = api_operation_encode_result(call->result);
+    change_clear(&change);
+    change_put(&change, RECORD_OPERATION, key_of(call, call->id, key))->operation = call->operation;
+    record_client_commit(&call->records, &change, &revision, &(struct error){0});
+}
+
 static int read_nothing(struct api_call *call)
 {
     return 0;
