@@ -295,8 +295,7 @@ static bool finding_is_in_use(const struct finding *f)
         return f->machine && !f->is_stranded &&
                (is_busy || json_field_flag(f->machine, "home") ||
                 !json_field_flag(f->entry, "local"));
-    // After the hosts swap roles, the old copies are the replica, even before they're marked as
-    // such.
+    // After a role swap, the old copies are the replica even before the receiver marks them.
     if (f->evidence.copy == DISK_COPY_REPLICA || f->evidence.copy == DISK_COPY_OLD)
         return f->use && f->expected.is_replica;
     if (f->evidence.copy)

@@ -54,8 +54,9 @@ quiet on 3 stop log && quiet on 3 vm rm log --yes --wait 2>/dev/null
 
 # ---- an overlay that a migration leaves behind ----
 require "a machine with an overlay swaps roles" eval 'create_writer thin "" --replica h2 --disk ssd:thin.img,base=ssd:base.img &&
-    await replica_is thin current h2 && quiet on 3 migrate thin h2 && await replica_is thin current h1'
+    await replica_is thin current h2 && overlay=$(stat -c "%i %w" "$work/ssd1/thin.img") && quiet on 3 migrate thin h2 && await replica_is thin current h1'
 check "the overlay becomes a flat replica" eval 'test ! -e "$work/ssd1/thin.img.map" && cmp "$work/ssd1/base.img" "$work/ssd1/thin.img"'
+check "in place" eval '[ "$(stat -c "%i %w" "$work/ssd1/thin.img")" = "$overlay" ]'
 check "from which the machine can start" eval 'quiet on 3 stop thin && await replica_is thin exact h1 &&
     quiet on 3 start thin --from-replica --yes && await runs_on thin h1'
 quiet on 3 stop thin && quiet on 3 set thin --replica off 2>/dev/null && quiet on 3 vm rm thin --yes --wait 2>/dev/null

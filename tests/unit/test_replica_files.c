@@ -922,24 +922,20 @@ START_TEST(an_old_overlay_is_only_updated_if_its_base_fits)
 }
 END_TEST
 
-START_TEST(a_failover_can_use_an_old_overlay_only_with_its_base)
+static const struct scene_step broken_overlays[] = {
+    {"base.img", "another base"}, {"base.img", SCENE_GONE},
+    {SECOND ".map", ""},          {SECOND ".map", "ferryMAP, but damaged"},
+    {SECOND ".map", SCENE_GONE},
+};
+
+START_TEST(a_broken_overlay_is_only_promoted_after_an_update)
 {
     put_old_overlay();
-    if (_i)
-        scene_put("base.img", "another base");
-    ck_assert_int_eq(run_worker(promote, LATER_EPOCH + 1), _i ? ENOENT : 0);
-    ck_assert_int_eq(block_overlay_find_kind(scene_path("@"), NULL), BLOCK_OVERLAY_NEEDED);
+    scene_play((struct scene_step[SCENE_STEPS]){broken_overlays[_i]});
+    ck_assert_int_eq(run_worker(promote, LATER_EPOCH + 1), ENOENT);
     ck_assert_int_eq(run_worker(apply_update, LATER_EPOCH + 2), 0);
     ck_assert(scene_reads("@", "old!") && !scene_has(SECOND ".map"));
-}
-END_TEST
-
-START_TEST(an_unfinished_map_does_not_discard_a_complete_replica)
-{
-    make_replica();
-    scene_put(SECOND ".map", "");
-    ck_assert_int_eq(run_worker(write_update, LATER_EPOCH), 0);
-    ck_assert(scene_reads("@", "old!") && scene_has(STATE));
+    ck_assert_int_eq(run_worker(promote, LATER_EPOCH + 3), 0);
 }
 END_TEST
 
@@ -1068,11 +1064,11 @@ int main(void)
                         COUNT(promotions));
     tcase_add_loop_test(tests, a_noted_time_only_applies_to_the_state_that_was_exact, 0, 2);
     tcase_add_test(tests, a_promoted_overlay_does_not_need_its_base);
-    tcase_add_test(tests, an_unfinished_map_does_not_discard_a_complete_replica);
     tcase_add_loop_test(tests, an_old_overlay_is_protected_until_its_first_update, 0, 2);
     tcase_add_test(tests, a_committed_update_flattens_an_old_overlay);
     tcase_add_test(tests, an_old_overlay_is_only_updated_if_its_base_fits);
-    tcase_add_loop_test(tests, a_failover_can_use_an_old_overlay_only_with_its_base, 0, 2);
+    tcase_add_loop_test(tests, a_broken_overlay_is_only_promoted_after_an_update, 0,
+                        COUNT(broken_overlays));
     tcase_add_test(tests, the_old_epoch_leaves_a_promoted_replica_ready_for_a_start);
     tcase_add_test(tests, a_later_epoch_takes_a_promoted_replica_back_without_a_gap);
     tcase_add_loop_test(tests, a_promoted_image_that_has_changed_is_not_taken_back, 0,

@@ -473,8 +473,10 @@ static int replica_files_check_space(const struct replica_files *replica, struct
         device = st.st_dev;
         char size[32];
         if (free_space_check(file->fd, needed))
-            return error_set(err, ENOSPC, "the replica's pool doesn't have %s of free space",
-                             units_format_size(needed, size, sizeof(size)));
+            return error_set(
+                err, ENOSPC, "the replica's pool doesn't have %s of free space%s",
+                units_format_size(needed, size, sizeof(size)),
+                file->is_direct ? "" : ". Turning the replica off and on again would need less");
     }
     return 0;
 }
@@ -713,14 +715,14 @@ static int replica_files_check_complete(const json_t *state, const struct machin
             "the replica is older than the cluster expected. To use it anyway, stop the "
             "machine and run `ferry start --from-replica`");
     for (unsigned i = 0; i < config->disk_count; i++) {
-        if (json_field_number(job, "copied") >> i & 1 &&
-            replica_image_check_overlay(&config->disks[i], err))
-            return -err->code;
         if (!replica_files_have_disk(state, &config->disks[i], i, job))
             return error_set(err, ENOENT,
                              "the replica doesn't include disk%u yet. To start without that disk, "
                              "remove it with `ferry set`",
                              config->disks[i].number);
+        if (json_field_flag(state, "adopted") && json_field_number(job, "copied") >> i & 1 &&
+            replica_image_check_overlay(&config->disks[i], err))
+            return -err->code;
     }
     return 0;
 }

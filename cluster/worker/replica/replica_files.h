@@ -1,9 +1,10 @@
 // A machine's replica on the host that keeps it (docs/internals/replication.md).
 //
-// The images are flat files at the disks' own paths, marked as DISK_COPY_REPLICA. The replica's
-// directory has "state", which describes them, "variables", and "log". An update is appended to the
-// log, and only applied once its commit record is on stable storage. So after any crash, replaying
-// the log leaves all images at the same point in time. Without a state, the replica is incomplete.
+// The images are at the disks' own paths, marked as DISK_COPY_REPLICA, and flat after the first
+// update. The replica's directory has "state", which describes them, "variables", and "log". An
+// update is appended to the log, and only applied once its commit record is on stable storage. So
+// after any crash, replaying the log leaves all images at the same point in time. Without a state,
+// the replica is incomplete.
 //
 // Storage can hang, so only workers call these functions. They return 0, or -errno with a message.
 #pragma once

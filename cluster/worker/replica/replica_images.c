@@ -357,12 +357,10 @@ static int replica_image_ignore(void *opaque, struct block_reader *disk, struct 
 
 int replica_image_check_overlay(const struct disk_config *disk, struct error *err)
 {
-    if (block_overlay_find_kind(disk->path, NULL) != BLOCK_OVERLAY_NEEDED)
-        return 0;
     struct error why = {0};
-    const int r = disk_export_open_files(disk, replica_image_ignore, NULL, &why);
+    const int r = disk->base ? disk_export_open_files(disk, replica_image_ignore, NULL, &why) : 0;
     return r && r != -EBUSY // a receiver has the lock
-               ? error_set(err, ENOENT, "the replica of disk%u still needs its base image: %s",
+               ? error_set(err, ENOENT, "this host's earlier copy of disk%u is unusable: %s",
                            disk->number, why.message)
                : 0;
 }
@@ -374,9 +372,10 @@ int replica_image_promote(const struct replica_files *replica, const json_t *ima
     auto_close int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0);
     if (fd < 0)
         return error_set_errno(err, -fd, "cannot open '%s'", path);
-    // If the configuration names a base, a flat image needs a map that says so.
+    // If the configuration names a base, a flat image needs a map that says so. An adopted image
+    // still has its own.
     const struct disk_config *disk = machine_config_find_path(&replica->config, path);
-    if (disk && disk->base && block_overlay_find_kind(path, NULL) != BLOCK_OVERLAY_NEEDED &&
+    if (disk && disk->base && !json_field_flag(replica->state, "adopted") &&
         block_overlay_create_map(path, fd, (uint64_t)lseek(fd, 0, SEEK_END), NULL, NULL, err))
         return -err->code;
     return managed_disk_mark(path, &replica->config.uuid, DISK_COPY_UNDECIDED,
