@@ -71,9 +71,10 @@ static int named_file_find(struct file_search *search, const struct resource *fi
             return 0;
         }
         if (search->host[0] && strcmp(search->host, host->name) != 0)
-            return error_set(err, EINVAL,
-                             "the machine's files were found on both '%s' and '%s'. " CHOOSE_HOST,
-                             host->name, search->host);
+            return error_set(
+                err, EINVAL, "the machine's files were found on both '%s' and '%s'. %s", host->name,
+                search->host,
+                search->is_fixed ? "Copy this file to the machine's host first" : CHOOSE_HOST);
         search->host = host->name;
     }
     return 0;
