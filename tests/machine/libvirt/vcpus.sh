@@ -39,5 +39,6 @@ check "redefining the domain keeps both" eval 'redefines plain && has_sizes plai
 check "so does virt-clone" eval 'virsh destroy plain && virt-clone --original plain --name copy --auto-clone && has_sizes copy 48 288'
 check "and the XML of a running domain" eval 'virsh start copy && virsh dumpxml copy | virsh define /dev/stdin && has_sizes copy 48 288'
 says "dominfo shows both" 0 "*Max memory: *294912 KiB*Used memory: *49152 KiB*" virsh dominfo copy
+check "setmaxmem raises only the maximum" eval 'virsh setmaxmem plain 416M --config && has_sizes plain 48 416'
 says "virsh dump points to ferry's command" 1 "*ferry dump*" virsh dump --memory-only web "$work/core"
 finish
