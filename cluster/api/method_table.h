@@ -409,7 +409,7 @@ const struct api_method_entry api_methods[] = {
      RESULT({"running", API_BOOLEAN, "the machine has a host"},
             {"resize", API_OBJECT,
              "with `live`, if the machine is running: the [outcome](cluster.md#live-resizing). A "
-             "retry only includes it once the first request has finished",
+             "retry only includes it once the first request has succeeded",
              OPTIONAL},
             LACKS_FAILOVER)},
     {"vm.rules", METHOD(api_vm_rules), API_OPERATOR, .slow = true, .verb = "PATCH",

@@ -178,13 +178,19 @@ static int live_resize_check_available(struct live_resize *resize, struct contro
     return 0;
 }
 
-// If growth is deferred, requests the current size, so that the guest doesn't finish an earlier
-// shrink after the user has asked for more.
-static void live_resize_withdraw_shrink(struct size_change *change, const json_t *status)
+void live_resize_withdraw_shrink(struct size_change *change)
 {
-    if (!change->target && change->wanted > change->previous &&
-        json_field_number(status, "requested") < json_field_number(status, "actual"))
-        change->target = change->previous;
+    if (change->target || change->wanted <= change->previous || !change->is_shrinking)
+        return;
+    change->target = change->previous;
+    change->is_shrinking = false;
+}
+
+static void live_resize_observe(struct size_change *change, const json_t *status, uint64_t size)
+{
+    const uint64_t actual = json_field_number(status, "actual");
+    change->previous = actual ?: size;
+    change->is_shrinking = json_field_number(status, "requested") < actual;
 }
 
 // `usable` is the size that the guest has now, which excludes its balloon.
@@ -211,14 +217,14 @@ int live_resize_plan(struct live_resize *resize, struct control_client *machine,
     resize->has_balloon = now->balloon && resize->memory.wanted;
     if (resize->has_balloon && live_resize_ask(machine, "balloon", &balloon, err))
         return -err->code;
-    resize->cpus.previous = live_resize_actual(status, "cpus") ?: now->cpus;
-    resize->memory.previous = live_resize_actual(status, "memory") ?: now->memory;
+    live_resize_observe(&resize->cpus, json_object_get(status, "cpus"), now->cpus);
+    live_resize_observe(&resize->memory, json_object_get(status, "memory"), now->memory);
     if (resize->cpus.wanted)
         live_resize_plan_cpus(&resize->cpus, resize->name, &now->boot_size, status);
     if (resize->memory.wanted)
         live_resize_plan_memory(resize, now, status, balloon);
-    live_resize_withdraw_shrink(&resize->cpus, json_object_get(status, "cpus"));
-    live_resize_withdraw_shrink(&resize->memory, json_object_get(status, "memory"));
+    live_resize_withdraw_shrink(&resize->cpus);
+    live_resize_withdraw_shrink(&resize->memory);
     if (strcmp(json_field_text(summary, "state"), "paused") == 0) {
         live_resize_defer_paused(&resize->cpus, resize->cpus.previous);
         const uint64_t usable = json_field_number(balloon, "current_bytes");

@@ -63,10 +63,8 @@ int set_size_apply(struct control_client *machine, struct live_resize *resize, j
     while (
         live_resize_request(machine, resize->cpus.target, memory->target, ACCESS_TIMEOUT_MS, err)) {
         if (err->code == ENOMEM && memory->target) {
-            // Requesting the current size instead withdraws any unfinished shrink.
-            const uint64_t fallback = memory->target > memory->previous ? memory->previous : 0;
             live_resize_defer(memory, err->message);
-            memory->target = fallback;
+            live_resize_withdraw_shrink(memory);
         } else if (!error_is(err, "wrong-state")) {
             return -err->code;
         } else if (!retry_pause(&retry)) {

@@ -190,7 +190,6 @@ int api_resize_await(struct api_call *call)
         return -call->err.code;
     }
     json_object_set_new(call->result, "resize", outcome);
-    api_operation_update(call);
     api_resize_await_agent(call); // so that the caller can use the released capacity right away
     return 0;
 }

@@ -482,6 +482,8 @@ int api_vm_set(struct api_call *call)
     call->resize = NULL;
     if (!r && config_members_in(json_object_get(call->params, "next")) & CONFIG_DISKS)
         api_set_await_deadline(call);
+    if (!r && json_object_get(call->result, "resize"))
+        api_operation_update(call);
     return r;
 }
 
