@@ -113,9 +113,10 @@ static int settle_base(struct disk_config *disk, struct error *err)
         return 0; // open() reports the missing file later
     if (kind == BLOCK_OVERLAY_NONE)
         return error_set(err, EINVAL,
-                         "cannot use 'base=' because '%s' already exists and isn't an overlay "
-                         "('%s.map' is missing). Choose a new path for the disk, or omit 'base='",
-                         disk->path, disk->path);
+                         "cannot use 'base=' because '%s.map' is missing, so the disk is either "
+                         "incomplete or isn't an overlay. Restore that file, choose a new path, or "
+                         "omit 'base=' if the image is complete",
+                         disk->path);
     if (kind != BLOCK_OVERLAY_COPY)
         return kind < 0 ? kind : 0;
     free(disk->base);

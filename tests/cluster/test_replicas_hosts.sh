@@ -180,6 +180,7 @@ rm "$work/ssd1/thin.img.map" && quiet on 3 kill thin
 check "the loss of its map is reported" await status_warns "'thin'.*thin.img.map" 3
 invariant "and doesn't damage the replica" cmp "$work/ssd1/base.img" "$work/ssd2/thin.img"
 says "or produce an incomplete snapshot" 1 "*thin.img.map*" on 3 snapshot thin broken
+says "disk check reports the missing map" 1 "*thin/disk0 on h1: *thin.img.map*" on 3 disk check --cluster
 quiet on 3 set thin --replica off && quiet on 3 vm rm thin --yes --wait
 
 # ---- UEFI variables ----
