@@ -199,11 +199,12 @@ void replica_driver_report(struct agent_driver *driver, struct agent_slot *slot)
         return;
     json_auto_t *report =
         replica_job_read_report(driver->local.dir.path, slot->uuid, REPLICA_SENDER);
+    // If the machine has just stopped, the job for its process says nothing about the last update.
+    if (entry->owner.stage != OWNER_STARTED &&
+        json_object_get(json_object_get(report, "key"), "lease"))
+        json_decrefp(&report);
     const uint64_t now = clock_boottime_ns(), failing_ns = json_field_number(report, "failing_ns");
-    // If the machine has just stopped, the job for its process has missed the last writes.
-    if (entry->owner.stage == OWNER_STARTED ||
-        !json_object_get(json_object_get(report, "key"), "lease"))
-        progress->confirmed_ns = json_field_number(report, "confirmed_ns");
+    progress->confirmed_ns = json_field_number(report, "confirmed_ns");
     char *reason = slot->report.reason;
     if (json_field_flag(report, "has_deleted_disk") && slot->report.view.process == LOCAL_LIVE &&
         (!reason[0] || strstr(reason, MISSING_FILE_REASON))) {

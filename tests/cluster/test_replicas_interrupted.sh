@@ -38,6 +38,7 @@ require "a machine with four disks is stopped" eval 'create_writer cold "" --rep
     --disk ssd:orphan.img,base=ssd:golden.img && quiet on 3 stop cold && await replica_is cold exact h2'
 kept=$(machine_field cold 'description.disks[1].path[4:]' 3)
 rm "$work/ssd1/doomed.img" "$work/ssd1/golden.img"
+says "disk check reports an overlay whose base is lost" 1 "*cold/disk3 on h1: cannot access its base image*" on 3 disk check --cluster
 quiet on 3 set cold --remove disk1 --remove disk2 --remove disk3 2>/dev/null
 check "detaching a disk that the holder has lost keeps the replica's copy" await eval 'test -s "$work"/ssd2/doomed.img.lost-*[0-9]'
 check "as does detaching an overlay whose base is lost" await eval 'cmp "$work/ssd1/base.img" "$work"/ssd2/orphan.img.lost-*[0-9]'
@@ -79,6 +80,12 @@ check "the target becomes the replica's host when it returns" await replica_is d
 check "and keeps its own disks" test -e "$work/ssd2/$disk".lost-*[0-9]
 
 # ---- the same after a failover that lost nothing ----
+require "updates fail while the machine runs" eval 'quiet on 3 set db --max-loss 8s && mv "$work/ssd1/$disk" "$work/ssd1/renamed" &&
+    await status_warns "db.*replica is behind: .*$disk" 3'
+job=$(machine_field db uuid 3).send.job
+sender=$(ip netns pids "$net-1" | xargs -I PID find /proc/PID/fd -lname "*/$job" 2>/dev/null | awk -F/ '{ print $3 }')
+require "and the sender still reports that error at the shutdown" kill -STOP "$sender"
+mv "$work/ssd1/renamed" "$work/ssd1/$disk"
 wrote=$(records_field db wrote wrote)
 require "the holder shuts down" eval 'quiet on 1 cluster shutdown && power_off 1 && await runs_on db h2'
 check "a snapshot of a stopped machine points to its replica" await eval 'on 3 snapshot cold late 2>&1 | grep "replica on host .h2.*ferry start cold"'
