@@ -347,11 +347,11 @@ static int change_live_size(struct libvirt_call *call, struct domain *domain,
 static int change_saved_memory(struct libvirt_call *call, struct domain *domain, uint64_t size)
 {
     const struct machine_config *saved = &domain_select_config(domain, true)->config;
-    const uint64_t maximum = domain_max_memory(domain_select_config(domain, true));
+    const uint64_t maximum = MAX(saved->max_memory, saved->memory);
     struct machine_config changes = {.memory = size, .max_memory = saved->max_memory};
-    if (call->flags & MAXIMUM && saved->max_memory) {
-        changes = (struct machine_config){.memory = MIN(saved->memory, size), .max_memory = size};
-    } else if (!(call->flags & MAXIMUM) && size < maximum && !saved->resizable) {
+    if (call->flags & MAXIMUM) {
+        changes.max_memory = saved->max_memory ? size : 0;
+    } else if (size < maximum && !saved->resizable) {
         changes.max_memory = maximum; // otherwise the maximum would drop with the size
     }
     return definition_change(call, domain, &changes, CONFIG_MEMORY | CONFIG_MAX_MEMORY);

@@ -388,9 +388,6 @@ int definition_merge(struct libvirt_call *call, const struct domain *domain, str
         config->max_cpus = 0;
     if (machine_size_max_cpus(config) != max_cpus)
         config->max_cpus = max_cpus;
-    const uint64_t max_memory = xml->described.config.max_memory;
-    if (domain_max_memory(merged) != max_memory)
-        config->max_memory = max_memory > config->memory ? max_memory : 0;
     // The disks are in the order that the XML asks for. ISO images are last, and keep their slots.
     unsigned count = 0;
     while (count < config->disk_count &&

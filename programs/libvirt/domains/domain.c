@@ -3,7 +3,6 @@
 #include <ctype.h>
 #include <errno.h>
 #include <fcntl.h>
-#include <sys/param.h>
 
 #include "base/cleanup.h"
 #include "base/clock.h"
@@ -160,11 +159,6 @@ unsigned domain_max_cpus(const struct domain *domain, const struct domain_config
 {
     return described == domain->running ? machine_config_boot_size(&described->config).max_cpus
                                         : machine_size_max_cpus(&described->config);
-}
-
-uint64_t domain_max_memory(const struct domain_config *described)
-{
-    return MAX(described->config.max_memory, described->config.memory);
 }
 
 struct domain_config *domain_select_config(const struct domain *domain, bool wants_saved)

@@ -99,9 +99,6 @@ bool domain_has_autostart(const struct domain *domain);
 struct domain_config *domain_select_config(const struct domain *domain, bool wants_saved);
 // Returns how many vCPUs the domain can have with `described`, one of its two configurations.
 unsigned domain_max_cpus(const struct domain *domain, const struct domain_config *described);
-// Returns libvirt's maximum memory in bytes. It omits the default maximum of --resizable, which
-// would dwarf the size.
-uint64_t domain_max_memory(const struct domain_config *described);
 // Both replace `described`. `names` has the "targets" and "drives" that clients have chosen.
 int domain_describe(struct domain_config *described, const struct machine_config *config,
                     const json_t *names, struct error *err);

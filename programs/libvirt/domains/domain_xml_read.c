@@ -2,7 +2,6 @@
 #include <ctype.h>
 #include <errno.h>
 #include <fnmatch.h>
-#include <sys/param.h>
 
 #include "base/text/hex.h"
 #include "base/text/text_list.h"
@@ -477,8 +476,12 @@ static void reading_memory(struct reading *reading, const struct xml_node *root)
 {
     const uint64_t all = reading_size(reading->xml, xml_find(root, "memory"));
     const uint64_t current = reading_size(reading->xml, xml_find(root, "currentMemory"));
-    reading->config->max_memory = roundup(all ?: current, MIB);
-    reading->config->memory = MIN(roundup(current ?: all, MIB), reading->config->max_memory);
+    if (current && current + MIB <= all)
+        domain_xml_add_message(reading->xml,
+                               "ignoring <currentMemory> (%llu MiB): the guest will start with all "
+                               "of its memory. Use `ferry balloon` to reclaim some",
+                               (unsigned long long)current / MIB);
+    reading->config->memory = ((all ?: current) + MIB - 1) / MIB * MIB;
 }
 
 // Unlike with QEMU, host-passthrough doesn't imply nesting: a <feature> has to require it.

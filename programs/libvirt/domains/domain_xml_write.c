@@ -292,6 +292,7 @@ void domain_xml_write(struct xml_writer *xml, const struct domain *domain,
                                                 [ON_PANIC_IGNORE] = "destroy"};
     char uuid[UUID_TEXT_SIZE];
     const char *metadata = json_field_text(domain->labels, "metadata");
+    const uint64_t memory = config->memory >> 10;
     const bool is_live = described == domain->running;
     if (is_live)
         xml_line(xml, "<domain type='kvm' id='%d'>", domain->id);
@@ -303,9 +304,9 @@ void domain_xml_write(struct xml_writer *xml, const struct domain *domain,
     dump_optional(xml, "description", json_field_text(domain->labels, "description"));
     if (*metadata)
         xml_verbatim(xml, metadata, strlen(metadata));
-    xml_line(xml, "<memory unit='KiB'>%" PRIu64 "</memory>", domain_max_memory(described) >> 10);
+    xml_line(xml, "<memory unit='KiB'>%" PRIu64 "</memory>", memory);
     xml_line(xml, "<currentMemory unit='KiB'>%" PRIu64 "</currentMemory>",
-             (is_live ? domain_current_memory(domain) : config->memory) >> 10);
+             is_live ? domain_current_memory(domain) >> 10 : memory);
     const unsigned max_cpus = domain_max_cpus(domain, described);
     if (max_cpus > config->cpus)
         xml_line(xml, "<vcpu placement='static' current='%u'>%u</vcpu>", config->cpus, max_cpus);

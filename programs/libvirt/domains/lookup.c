@@ -171,7 +171,7 @@ static int lookup_get_os(struct libvirt_call *call, struct domain *domain)
 
 static int lookup_get_memory(struct libvirt_call *call, struct domain *domain)
 {
-    return libvirt_reply_u64(call, domain_max_memory(domain_select_config(domain, false)) >> 10);
+    return libvirt_reply_u64(call, domain_select_config(domain, false)->config.memory >> 10);
 }
 
 static int lookup_get_cpus(struct libvirt_call *call, struct domain *domain)

@@ -71,7 +71,7 @@ static int statistics_get_info(struct libvirt_call *call, struct domain *domain)
 {
     json_auto_t *stats = statistics_read(domain);
     xdr_put_u32(call->reply, domain->state);
-    xdr_put_u64(call->reply, domain_max_memory(domain_select_config(domain, false)) >> 10);
+    xdr_put_u64(call->reply, statistics_memory(domain, NULL) >> 10);
     xdr_put_u64(call->reply, statistics_memory(domain, stats) >> 10);
     xdr_put_u32(call->reply, statistics_count_cpus(domain));
     return libvirt_reply_u64(call, statistics_cpu_time(stats));
@@ -296,7 +296,7 @@ static void statistics_add_memory(struct xdr_list *list, const struct domain *do
         if (statistics_find_memory(domain, stats, tag, &value))
             xdr_list_add_number(list, "balloon.", memory_counters[tag].name, XDR_ULLONG, value);
     xdr_list_add_number(list, "balloon.", "maximum", XDR_ULLONG,
-                        domain_max_memory(domain_select_config(domain, false)) >> 10);
+                        statistics_memory(domain, NULL) >> 10);
 }
 
 static void statistics_add_vcpus(struct xdr_list *list, const struct domain *domain,

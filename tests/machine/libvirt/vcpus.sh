@@ -32,13 +32,5 @@ says "which is saved in whole blocks" 0 "*<memory unit='KiB'>163840<*" virsh dum
 says "but no further" 1 "*maximum of 160 MiB*" virsh setmem ram 1G --live
 check "shrinking it unplugs the added memory" eval 'virsh setmem ram 32M --live && described ram ".memory == 33554432"'
 check "which can be repeated without a balloon" virsh setmem ram 32M --live
-has_sizes() { ferry inspect --next "$1" | jq -e ".memory == $2 * 1048576 and .max_memory == $3 * 1048576"; }
-check "a smaller <currentMemory> is the size, and <memory> the maximum" eval 'virsh dumpxml --inactive plain |
-    sed "/<memory/s/32768/294912/; /<currentMemory/s/32768/49152/" | virsh define /dev/stdin && has_sizes plain 48 288'
-check "redefining the domain keeps both" eval 'redefines plain && has_sizes plain 48 288'
-check "so does virt-clone" eval 'virsh destroy plain && virt-clone --original plain --name copy --auto-clone && has_sizes copy 48 288'
-check "and the XML of a running domain" eval 'virsh start copy && virsh dumpxml copy | virsh define /dev/stdin && has_sizes copy 48 288'
-says "dominfo shows both" 0 "*Max memory: *294912 KiB*Used memory: *49152 KiB*" virsh dominfo copy
-check "setmaxmem raises only the maximum" eval 'virsh setmaxmem plain 416M --config && has_sizes plain 48 416'
 says "virsh dump points to ferry's command" 1 "*ferry dump*" virsh dump --memory-only web "$work/core"
 finish
