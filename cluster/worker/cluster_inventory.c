@@ -18,8 +18,6 @@
 #include "cluster/worker/cluster_snapshots.h"
 #include "cluster/worker/host_users.h"
 #include "devices/block/block_image.h"
-#include "devices/block/block_map.h"
-#include "devices/block/block_overlay.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/managed_disks.h"
 #include "host/images/image_format.h"
@@ -430,25 +428,8 @@ static bool finding_is_listed(const struct finding *f)
 
 // ---- list ----
 
-// Fails if the disk is an overlay that has lost its map or its base.
-static int finding_check_overlay(const struct finding *f, const struct survey *survey,
-                                 struct error *problem)
-{
-    const char *base = json_field_text(f->use, "base");
-    const json_t *use = json_list_find(json_object_get(survey->request, "uses"), "path", base);
-    struct block_map_header map;
-    if (!base[0] || json_field_flag(f->use, "new"))
-        return 0;
-    if (block_overlay_read_map(f->file, &map, problem))
-        return -problem->code;
-    return map.kind == BLOCK_MAP_OVERLAY && use && access(json_field_text(use, "file"), F_OK) != 0
-               ? error_set_errno(problem, errno, "cannot access its base image '%s'", base)
-               : 0;
-}
-
 // Sets `problem` if the machine couldn't start from its disk.
-static void finding_check_current(const struct finding *f, const struct survey *survey,
-                                  struct error *problem)
+static void finding_check_current(const struct finding *f, struct error *problem)
 {
     const struct disk_config disk = {.path = (char *)f->file,
                                      .number = (unsigned)json_field_number(f->use, "number")};
@@ -456,8 +437,7 @@ static void finding_check_current(const struct finding *f, const struct survey *
     const struct disk_slot slot = {.number = disk.number, .is_new = is_new};
     if (f->is_missing)
         error_set(problem, ENOENT, "the file is missing. Check that its file system is mounted");
-    else if (!json_field_flag(f->use, "writes") || !finding_is_file(f) ||
-             finding_check_overlay(f, survey, problem))
+    else if (!json_field_flag(f->use, "writes") || !finding_is_file(f))
         return;
     else if (disk_evidence_judge_start(&f->evidence, &f->expected, slot) ==
              DISK_VERDICT_UNCLAIMABLE)
@@ -471,13 +451,12 @@ static void finding_check_current(const struct finding *f, const struct survey *
         managed_disk_check(&disk, &f->expected, is_new, problem);
 }
 
-static void finding_check(const struct finding *f, const struct survey *survey,
-                          struct error *problem)
+static void finding_check(const struct finding *f, struct error *problem)
 {
     if (finding_is_file(f) && block_image_refuse_unfilled(f->file, problem))
         return;
     if (f->facts.state == DISK_STATE_CURRENT || (f->use && !f->is_copy))
-        finding_check_current(f, survey, problem);
+        finding_check_current(f, problem);
     else if (finding_may_be_the_disk(f) && !f->expected.is_restored)
         error_set(problem, ESTALE,
                   "this may be the machine's actual disk (a shared pool must not be marked "
@@ -546,7 +525,7 @@ static json_t *finding_describe(const struct finding *f, const struct survey *su
     const bool is_attached = f->use && f->facts.state != DISK_STATE_DETACHED;
     char uuid[UUID_TEXT_SIZE];
     struct error problem = {0};
-    finding_check(f, survey, &problem);
+    finding_check(f, &problem);
     json_t *object = json_from_fields((struct json_field[]){
         {"name", is_attached ? json_sprintf("%s/disk%u", machine,
                                             (unsigned)json_field_number(f->use, "number"))

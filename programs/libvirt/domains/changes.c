@@ -12,6 +12,7 @@
 #include "programs/libvirt/procedures.h"
 #include "vmm/config/machine_size.h"
 #include "vmm/config/machine_slots.h"
+#include "vmm/layout.h"
 
 enum { BOTH = DOMAIN_LIVE | DOMAIN_CONFIG, MAXIMUM = 4, FORCE = 4, RESIZE_IN_BYTES = 1 };
 
@@ -362,6 +363,10 @@ static int change_memory(struct libvirt_call *call, struct domain *domain)
     const uint64_t kib = call->arguments[1].number;
     if (kib > MACHINE_MEMORY_LIMIT >> 10)
         return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "the memory size is too large");
+    if (kib < LAYOUT_RAM_MINIMUM >> 10) // the balloon would accept it, and starve the guest
+        return libvirt_fail(
+            call, LIBVIRT_INVALID_ARGUMENT,
+            "the memory size must be at least 16 MiB. A size without a unit is in KiB");
     const uint64_t size = roundup(kib, 1024) << 10;
     struct live_resize resize = {.memory.wanted = size};
     int r = change_choose(call, domain);

@@ -32,5 +32,6 @@ says "which is saved in whole blocks" 0 "*<memory unit='KiB'>163840<*" virsh dum
 says "but no further" 1 "*maximum of 160 MiB*" virsh setmem ram 1G --live
 check "shrinking it unplugs the added memory" eval 'virsh setmem ram 32M --live && described ram ".memory == 33554432"'
 check "which can be repeated without a balloon" virsh setmem ram 32M --live
+says "a size whose unit was forgotten is rejected" 1 "*at least 16 MiB*in KiB*" virsh setmem ram 2048 --live --config
 says "virsh dump points to ferry's command" 1 "*ferry dump*" virsh dump --memory-only web "$work/core"
 finish
