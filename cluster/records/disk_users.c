@@ -55,7 +55,8 @@ static void disk_users_add_config(struct disk_request *request, const struct mac
             json_object_update_new(use, json_pack("{s:i, s:b, s:s}", "number", (int)disk->number,
                                                   "new", !owner->ran || owner->new_disks >> i & 1,
                                                   "base", base));
-        disk_users_add_use(request, entry, base);
+        json_object_set(use, "base_file",
+                        json_object_get(disk_users_add_use(request, entry, base), "file"));
         const struct recorded_disk *known = disk_record_find(&owner->disks, disk->number);
         if (known && !(owner->new_disks >> i & 1))
             json_array_append_new(attached, json_string(uuid_format(&known->uuid, uuid)));

@@ -18,6 +18,7 @@
 #include "cluster/worker/cluster_snapshots.h"
 #include "cluster/worker/host_users.h"
 #include "devices/block/block_image.h"
+#include "devices/block/block_overlay.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/managed_disks.h"
 #include "host/images/image_format.h"
@@ -434,6 +435,7 @@ static void finding_check_current(const struct finding *f, struct error *problem
     const struct disk_config disk = {.path = (char *)f->file,
                                      .number = (unsigned)json_field_number(f->use, "number")};
     const bool is_new = json_field_flag(f->use, "new");
+    const char *base = json_field_text(f->use, "base_file");
     const struct disk_slot slot = {.number = disk.number, .is_new = is_new};
     if (f->is_missing)
         error_set(problem, ENOENT, "the file is missing. Check that its file system is mounted");
@@ -447,7 +449,7 @@ static void finding_check_current(const struct finding *f, struct error *problem
                   : f->evidence.copy
                       ? "the file is a leftover copy from a migration"
                       : "its '.epoch' file is missing, is corrupt or belongs to another machine");
-    else
+    else if (is_new || !block_overlay_check_base(f->file, base, problem))
         managed_disk_check(&disk, &f->expected, is_new, problem);
 }
 

@@ -111,6 +111,17 @@ int block_overlay_check(const char *path, uint64_t size, struct error *err)
     return r ? r : overlay_mark_check(path, &header, err);
 }
 
+int block_overlay_check_base(const char *path, const char *base, struct error *err)
+{
+    struct block_map_header header;
+    if (!base[0])
+        return 0;
+    const int r = block_overlay_read_map(path, &header, err);
+    if (r || header.kind == BLOCK_MAP_COPY || access(base, F_OK) == 0)
+        return r;
+    return error_set_errno(err, errno, "cannot access its base image '%s'", base);
+}
+
 int block_overlay_refuse_alone(const char *path, struct error *err)
 {
     if (!block_overlay_has_map(path))
