@@ -143,7 +143,8 @@ int replica_check_stopped(const struct record_view *view, const struct machine_e
     if (owner->stage != OWNER_NONE && !record_view_owner_is_over(view, owner))
         return error_set(
             err, EBUSY,
-            "'%s' is still assigned to host '%s', which is up. If its disks there are lost, run "
+            "'%s' is still assigned to host '%s'. If that host is down, see `ferry cluster "
+            "status`. If its disks are lost, run "
             "`ferry stop %s` and try again. Otherwise, use `ferry migrate`, which loses no data",
             name, owner->host, name);
     if (owner->stage != OWNER_NONE && !record_view_owner_has_stopped(view, owner))

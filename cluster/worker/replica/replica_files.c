@@ -452,31 +452,43 @@ static int replica_files_open_update(struct replica_files *replica, uint64_t *mi
     return replica_files_fail(MIN(variables, 0), err);
 }
 
-// A first copy that can't be completed would only take the space that the pool's machines need. An
-// adopted overlay receives its base's blocks through the log, so they need space twice.
+// Returns the bytes that the first copy of an image still needs on the file system `device`.
+static uint64_t replica_files_measure(const struct replica_files *replica, const json_t *image,
+                                      dev_t device)
+{
+    const uint64_t index = json_field_number(image, "index"),
+                   stored = json_field_number(image, "stored");
+    const struct disk_config *disk = &replica->config.disks[index];
+    struct stat st;
+    if (!stored || fstat(replica->files[index].fd, &st) != 0 || st.st_dev != device)
+        return 0;
+    const uint64_t growth = stored - MIN(stored, (uint64_t)st.st_blocks * 512);
+    if (replica->files[index].is_direct)
+        return growth;
+    if (!disk->base || block_overlay_find_kind(disk->path, NULL) != BLOCK_OVERLAY_NEEDED)
+        return 0;
+    // The base's blocks also go through the log, even if an earlier attempt has allocated them.
+    return growth +
+           (stat(disk->base, &st) == 0 ? MIN(stored, (uint64_t)st.st_blocks * 512) : stored);
+}
+
+// A first copy that can't be completed would only take the space that the pool's machines need.
 static int replica_files_check_space(const struct replica_files *replica, struct error *err)
 {
-    uint64_t needed = 0; // by the latest disks on `device`
-    dev_t device = 0;
-    const json_t *image;
-    size_t i;
-    json_array_foreach (json_object_get(replica->begun, "images"), i, image) {
-        const uint64_t index = json_field_number(image, "index");
-        const uint64_t stored = json_field_number(image, "stored");
-        const struct replica_file *file = &replica->files[index];
+    const json_t *image, *other, *images = json_object_get(replica->begun, "images");
+    size_t i, k;
+    json_array_foreach (images, i, image) {
+        const int fd = replica->files[json_field_number(image, "index")].fd;
+        uint64_t needed = 0;
         struct stat st;
-        if (!stored || fstat(file->fd, &st) != 0 || stored <= (uint64_t)st.st_blocks * 512 ||
-            !(file->is_direct || block_overlay_has_map(replica->config.disks[index].path)))
-            continue;
-        needed = (st.st_dev == device ? needed : 0) +
-                 (stored - (uint64_t)st.st_blocks * 512) * (file->is_direct ? 1 : 2);
-        device = st.st_dev;
         char size[32];
-        if (free_space_check(file->fd, needed))
-            return error_set(
-                err, ENOSPC, "the replica's pool doesn't have %s of free space%s",
-                units_format_size(needed, size, sizeof(size)),
-                file->is_direct ? "" : ". Turning the replica off and on again would need less");
+        if (!json_field_number(image, "stored") || fstat(fd, &st) != 0)
+            continue;
+        json_array_foreach (images, k, other)
+            needed += replica_files_measure(replica, other, st.st_dev);
+        if (needed && free_space_check(fd, needed))
+            return error_set(err, ENOSPC, "the replica's pool doesn't have %s of free space",
+                             units_format_size(needed, size, sizeof(size)));
     }
     return 0;
 }
