@@ -296,9 +296,9 @@ static bool finding_is_in_use(const struct finding *f)
         return f->machine && !f->is_stranded &&
                (is_busy || json_field_flag(f->machine, "home") ||
                 !json_field_flag(f->entry, "local"));
-    // After a role swap, the old copies are the replica even before the receiver marks them.
-    if (f->evidence.copy == DISK_COPY_REPLICA || f->evidence.copy == DISK_COPY_OLD)
-        return f->use && f->expected.is_replica;
+    // After a role swap, the earlier disks are the replica even before the receiver marks them.
+    if (f->use && f->expected.is_replica && f->evidence.copy != DISK_COPY_INCOMPLETE)
+        return true;
     if (f->evidence.copy)
         return is_busy && f->evidence.copy == DISK_COPY_INCOMPLETE;
     char uuid[UUID_TEXT_SIZE];
@@ -435,7 +435,6 @@ static void finding_check_current(const struct finding *f, struct error *problem
     const struct disk_config disk = {.path = (char *)f->file,
                                      .number = (unsigned)json_field_number(f->use, "number")};
     const bool is_new = json_field_flag(f->use, "new");
-    const char *base = json_field_text(f->use, "base_file");
     const struct disk_slot slot = {.number = disk.number, .is_new = is_new};
     if (f->is_missing)
         error_set(problem, ENOENT, "the file is missing. Check that its file system is mounted");
@@ -449,7 +448,7 @@ static void finding_check_current(const struct finding *f, struct error *problem
                   : f->evidence.copy
                       ? "the file is a leftover copy from a migration"
                       : "its '.epoch' file is missing, is corrupt or belongs to another machine");
-    else if (is_new || !block_overlay_check_base(f->file, base, problem))
+    else if (!block_overlay_check_base(f->file, json_field_text(f->use, "base_file"), problem))
         managed_disk_check(&disk, &f->expected, is_new, problem);
 }
 
@@ -663,9 +662,9 @@ static int survey_find_unused(const struct survey *survey, struct finding *f, in
                          "ferry disk check --cluster",
                          json_field_text(f->machine, "name"), path);
     if (f->facts.is_needed)
-        return error_set(
-            err, EBUSY, "machine '%s' is using '%s'. Remove the disk from that machine first",
-            json_array_size(users) ? json_string_value(json_array_get(users, 0)) : "?", path);
+        return error_set(err, EBUSY, "machine '%s' is using '%s'. %s first",
+                         json_string_value(json_array_get(users, 0)) ?: "?", path,
+                         f->expected.is_replica ? "Turn off its replica" : "Detach the disk");
     if (f->machine && f->evidence.epoch > json_field_number(f->machine, "epoch") + 1)
         return error_set(err, EAGAIN, "'%s' was just used. Check its state again", path);
     return 0;

@@ -150,7 +150,8 @@ static const struct {
     {ON_REQUEST, DISK_COPY_REPLICA, .change = RECORD("'epoch': 3")},
     {ON_REQUEST, DISK_COPY_REPLICA, .change = UNNAMED("'expected': {'replica': true}")},
     {PRUNED, DISK_COPY_REPLICA, .change = RECORD(LIST(DISK, 4))},
-    {KEPT, DISK_COPY_OLD, .change = EXPECTED("'replica': true")}, // the receiver will adopt it
+    {KEPT, DISK_COPY_OLD, .change = EXPECTED("'replica': true")},  // the receiver will adopt it
+    {KEPT, DISK_COPY_NONE, .change = EXPECTED("'replica': true")}, // left by a failover
     // Nothing says that ferry has made the file.
     {KEPT, DISK_COPY_OLD, .step = {EPOCH_FILE, SCENE_GONE}},
     {KEPT, DISK_COPY_OLD, .step = {EPOCH_FILE, "damaged"}},
