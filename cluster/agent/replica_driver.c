@@ -202,7 +202,7 @@ void replica_driver_report(struct agent_driver *driver, struct agent_slot *slot)
         return;
     json_auto_t *report =
         replica_job_read_report(driver->local.dir.path, slot->uuid, REPLICA_SENDER);
-    // If the machine has just stopped, the job for its process says nothing about the last update.
+    // If the machine has just stopped, the report about its process doesn't cover the last update.
     if (entry->owner.stage != OWNER_STARTED &&
         json_object_get(json_object_get(report, "key"), "lease"))
         json_decrefp(&report);

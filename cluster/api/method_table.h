@@ -408,7 +408,7 @@ const struct api_method_entry api_methods[] = {
             USE_SPARE),
      RESULT({"running", API_BOOLEAN, "the machine has a host"},
             {"resize", API_OBJECT,
-             "with `live`, if the machine is running: the [outcome](cluster.md#live-resizing). A "
+             "with `live`, if the machine has a host: the [outcome](cluster.md#live-resizing). A "
              "retry only includes it once the first request has succeeded",
              OPTIONAL},
             LACKS_FAILOVER)},

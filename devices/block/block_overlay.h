@@ -32,8 +32,9 @@ bool block_overlay_has_map(const char *path);
 // Reads the image's map, checks that it can describe a disk of `size` bytes (0: any size), and runs
 // overlay_mark_check(). Returns 0 or -errno with a message.
 int block_overlay_check(const char *path, uint64_t size, struct error *err);
-// Fails if a disk with this base has lost its map, or needs the base and can't access it. Takes no
-// locks, and does nothing if `base` is "". Returns 0 or -errno with a message.
+// Fails if a disk with this base has lost its map, or needs a base that is missing or has changed.
+// Doesn't lock the image, and does nothing if `base` is NULL or "". Returns 0 or -errno with a
+// message.
 int block_overlay_check_base(const char *path, const char *base, struct error *err);
 // Returns -EINVAL with the message for an overlay that was named without its base.
 int block_overlay_refuse_alone(const char *path, struct error *err);

@@ -114,12 +114,14 @@ int block_overlay_check(const char *path, uint64_t size, struct error *err)
 int block_overlay_check_base(const char *path, const char *base, struct error *err)
 {
     struct block_map_header header;
-    if (!base[0])
+    if (!base || !base[0])
         return 0;
     const int r = block_overlay_read_map(path, &header, err);
-    if (r || header.kind == BLOCK_MAP_COPY || access(base, F_OK) == 0)
+    if (r || header.kind == BLOCK_MAP_COPY)
         return r;
-    return error_set_errno(err, errno, "cannot access its base image '%s'", base);
+    auto_close int fd =
+        block_overlay_open_base(path, base, &header, &(struct block_file_config){0}, err);
+    return fd < 0 ? fd : 0;
 }
 
 int block_overlay_refuse_alone(const char *path, struct error *err)

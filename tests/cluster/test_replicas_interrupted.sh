@@ -37,8 +37,9 @@ yes base | head -c 2M | tee "$work/ssd1/base.img" >"$work/ssd1/golden.img"
 require "a machine with four disks is stopped" eval 'create_writer cold "" --replica h2 --disk ssd:doomed.img,size=1M \
     --disk ssd:orphan.img,base=ssd:golden.img && quiet on 3 stop cold && await replica_is cold exact h2'
 kept=$(machine_field cold 'description.disks[1].path[4:]' 3)
-rm "$work/ssd1/doomed.img" "$work/ssd1/golden.img"
-says "disk check reports an overlay whose base is lost" 1 "*cold/disk3 on h1: cannot access its base image*" on 3 disk check --cluster
+says "a replica's image can't be deleted" 1 "*Turn off its replica first*" on 3 disk rm --host h2 ssd:doomed.img
+rm "$work/ssd1/doomed.img" && echo other >"$work/ssd1/golden.img"
+says "disk check reports an overlay whose base was overwritten" 1 "*cold/disk3 on h1: *golden.img*changed size*" on 3 disk check --cluster
 quiet on 3 set cold --remove disk1 --remove disk2 --remove disk3 2>/dev/null
 check "detaching a disk that the holder has lost keeps the replica's copy" await eval 'test -s "$work"/ssd2/doomed.img.lost-*[0-9]'
 check "as does detaching an overlay whose base is lost" await eval 'cmp "$work/ssd1/base.img" "$work"/ssd2/orphan.img.lost-*[0-9]'
@@ -83,7 +84,8 @@ check "and keeps its own disks" test -e "$work/ssd2/$disk".lost-*[0-9]
 require "updates fail while the machine runs" eval 'quiet on 3 set db --max-loss 8s && mv "$work/ssd1/$disk" "$work/ssd1/renamed" &&
     await status_warns "db.*replica is behind: .*$disk" 3'
 job=$(machine_field db uuid 3).send.job
-sender=$(ip netns pids "$net-1" | xargs -I PID find /proc/PID/fd -lname "*/$job" 2>/dev/null | awk -F/ '{ print $3 }')
+sender=$(ip netns pids "$net-1" | xargs ps -o pid=,comm= | awk '$2 == "ferry-replicate" { print $1 }' |
+    xargs -I PID find /proc/PID/fd -lname "*/$job" 2>/dev/null | awk -F/ '{ print $3 }')
 require "and the sender still reports that error at the shutdown" kill -STOP "$sender"
 mv "$work/ssd1/renamed" "$work/ssd1/$disk"
 wrote=$(records_field db wrote wrote)

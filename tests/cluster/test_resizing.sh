@@ -69,17 +69,18 @@ check "it's restored once the machine has grown" eval 'quiet as ada set web --cp
 await press acme/web k
 is_shrinking() { on 1 info acme/web | grep "Requested: 1 CPU"; }
 # The pause lets the waiting command see its own request first.
-withdraw_later() { await is_shrinking >/dev/null && sleep 1 && quiet on 1 set acme/web --cpus 3; }
+withdraw_later() { await is_shrinking >/dev/null && sleep 3 && quiet on 1 set acme/web --cpus 3; }
 withdraw_later &
 says "a superseded resize fails, but the disk still grows" 1 "*disk0 size 2 MiB*another request changed*" \
     on 1 set acme/web --cpus 1 --disk-size 2M --timeout 60s
 wait $!
-check "the previous size withdraws a shrink" not is_shrinking
+has_settled() { machine_runs_with acme/web '.description.cpus == 3' && on 1 info acme/web >"$work/info" && ! grep "Requested:" "$work/info"; }
+check "the previous size withdraws a shrink" has_settled
 quiet on 1 set acme/web --cpus 1 --timeout 100ms 2>/dev/null
 require "another shrink is unfinished" await is_shrinking
 quiet on 1 set acme/web --host h1
 says "growth is deferred" 0 "*next start*placement requirements*" on 1 set acme/web --cpus 4
-check "but withdraws that shrink, too" await not is_shrinking
+check "but withdraws that shrink, too" await has_settled
 quiet on 1 set acme/web --any-host
 grow_once() {
     on 1 cluster api vm.set name=acme/web "revision=$revision" 'next={"cpus":4}' live=true request=order-7 --format json |

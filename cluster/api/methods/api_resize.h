@@ -13,8 +13,8 @@ struct api_resize {
 };
 
 // Asks the machine which sizes in the parameter `next` it can apply live, prepares its guest,
-// and sets call->resize unless the machine has no host. Fails only if the machine's records can't
-// be read.
+// and sets call->resize unless no host is running or starting the machine. Fails only if the
+// machine's records can't be read.
 int api_resize_plan(struct api_call *call, struct api_resize *resize);
 // Stores the plan's targets in `after`, a copy of the machine's record. Growth is deferred instead
 // if the machine's host doesn't have the capacity.

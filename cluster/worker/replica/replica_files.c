@@ -732,9 +732,12 @@ static int replica_files_check_complete(const json_t *state, const struct machin
                              "the replica doesn't include disk%u yet. To start without that disk, "
                              "remove it with `ferry set`",
                              config->disks[i].number);
+        // An adopted overlay depends on its map and base until the first update.
+        struct error why = {0};
         if (json_field_flag(state, "adopted") && json_field_number(job, "copied") >> i & 1 &&
-            replica_image_check_overlay(&config->disks[i], err))
-            return -err->code;
+            block_overlay_check_base(config->disks[i].path, config->disks[i].base, &why))
+            return error_set(err, ENOENT, "the earlier copy of disk%u is unusable: %s",
+                             config->disks[i].number, why.message);
     }
     return 0;
 }

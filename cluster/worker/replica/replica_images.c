@@ -19,7 +19,6 @@
 #include "host/disks/managed_disks.h"
 #include "host/images/sparse.h"
 #include "host/pools/pools.h"
-#include "host/snapshots/disk_export.h"
 
 // What is at the path of one of the machine's disks.
 struct found_image {
@@ -350,21 +349,6 @@ int replica_image_open(struct replica_files *replica, const json_t *image, struc
     return -err->code;
 }
 
-static int replica_image_ignore(void *opaque, struct block_reader *disk, struct error *err)
-{
-    return 0;
-}
-
-int replica_image_check_overlay(const struct disk_config *disk, struct error *err)
-{
-    struct error why = {0};
-    const int r = disk->base ? disk_export_open_files(disk, replica_image_ignore, NULL, &why) : 0;
-    return r && r != -EBUSY // a receiver has the lock
-               ? error_set(err, ENOENT, "this host's earlier copy of disk%u is unusable: %s",
-                           disk->number, why.message)
-               : 0;
-}
-
 int replica_image_promote(const struct replica_files *replica, const json_t *image,
                           struct error *err)
 {
@@ -372,8 +356,8 @@ int replica_image_promote(const struct replica_files *replica, const json_t *ima
     auto_close int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0);
     if (fd < 0)
         return error_set_errno(err, -fd, "cannot open '%s'", path);
-    // If the configuration names a base, a flat image needs a map that says so. An adopted image
-    // still has its own.
+    // If the configuration names a base, a flat image needs a map that records this. An adopted
+    // image still has its own.
     const struct disk_config *disk = machine_config_find_path(&replica->config, path);
     if (disk && disk->base && !json_field_flag(replica->state, "adopted") &&
         block_overlay_create_map(path, fd, (uint64_t)lseek(fd, 0, SEEK_END), NULL, NULL, err))

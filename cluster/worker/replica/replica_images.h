@@ -23,9 +23,6 @@ int replica_image_open(struct replica_files *replica, const json_t *image, struc
 // `wanted`, an entry of the update's "files". Otherwise returns another -errno with a message.
 int replica_image_open_read_only(const struct replica_files *replica, const char *path,
                                  const json_t *wanted, struct error *err);
-// An adopted image depends on its map and base until the first update. Returns -ENOENT with a
-// message if the disk has a base and can't be read, and otherwise 0.
-int replica_image_check_overlay(const struct disk_config *disk, struct error *err);
 // Turns one image of the replica's state into a disk that a forced start can claim. May be
 // repeated. Returns 0 or -errno with a message.
 int replica_image_promote(const struct replica_files *replica, const json_t *image,

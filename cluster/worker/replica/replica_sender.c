@@ -379,7 +379,7 @@ static int replica_sender_await_turn(struct replica_sender *s)
 }
 
 // Returns a new list with the paths of the replica's images whose source is missing or truncated,
-// or is an overlay without its base or map.
+// or is a detached overlay whose base or map is damaged.
 static json_t *replica_sender_list_lost(const struct replica_sender *s)
 {
     json_t *lost = json_array();
@@ -391,7 +391,8 @@ static json_t *replica_sender_list_lost(const struct replica_sender *s)
         struct stat st;
         if (source[0] &&
             (stat(source, &st) != 0 || (uint64_t)st.st_size < json_field_number(image, "size") ||
-             (base[0] && (access(base, F_OK) != 0 || !block_overlay_has_map(source)))))
+             (!machine_config_find_path(&s->op.config, source) &&
+              block_overlay_check_base(source, base, &(struct error){0}))))
             json_array_append(lost, json_object_get(image, "path"));
     }
     return lost;
