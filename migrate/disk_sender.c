@@ -30,7 +30,7 @@ int disk_sender_create(struct disk_sender **sender, struct machine *machine, uns
                        struct error *err)
 {
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
-        if (disks & 1u << i && machine_disk_check_length(machine, i, err))
+        if (disks & 1u << i && machine_disk_check_intact(machine, i, err))
             return -ESTALE;
     struct disk_sender *s = calloc(1, sizeof(*s));
     int rc = s ? 0 : -ENOMEM;

@@ -97,9 +97,9 @@ void machine_disk_take_sample(struct machine *machine, unsigned index,
 
 // Whether the disk is in files of this host that can be read while the guest writes.
 bool machine_disk_can_be_copied(struct machine *machine, unsigned index);
-// Fails with -ESTALE and a message if the disk's file is shorter than the disk. A copy would
-// otherwise treat the missing part as a hole, and present it to the guest as zeros.
-int machine_disk_check_length(struct machine *machine, unsigned index, struct error *err);
+// Fails with -ESTALE and a message if the disk's file is shorter than the disk, or if its base
+// image was written to. A copy would otherwise make the damage permanent.
+int machine_disk_check_intact(struct machine *machine, unsigned index, struct error *err);
 // Marks everything in `changes` that the guest writes from now on; NULL ends that. The guest can
 // add only so many marked bytes per second; 0: no limit. Such a disk stays on this host, so
 // machine_disks_release() doesn't flush it.

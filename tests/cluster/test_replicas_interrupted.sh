@@ -55,8 +55,13 @@ check "so its replica can still be started" eval 'quiet on 3 kill log && quiet o
 quiet on 3 stop log && quiet on 3 vm rm log --yes --wait 2>/dev/null
 
 # ---- an overlay that a migration leaves behind ----
-require "a machine with an overlay swaps roles" eval 'create_writer thin "" --replica h2 --disk ssd:thin.img,base=ssd:base.img &&
-    await replica_is thin current h2 && overlay=$(stat -c "%i %w" "$work/ssd1/thin.img") && quiet on 3 migrate thin h2 && await replica_is thin current h1'
+require "a machine has an overlay" eval 'create_writer thin "" --replica h2 --disk ssd:thin.img,base=ssd:base.img &&
+    await replica_is thin current h2'
+cp -p "$work/ssd1/base.img" "$work/golden" && yes other | head -c 2M >"$work/ssd1/base.img"
+says "it can't be migrated once its base is overwritten" 1 "*base image of disk2 was modified*" on 3 migrate thin h2
+invariant "so the replica remains intact" cmp "$work/golden" "$work/ssd2/thin.img"
+cp -p "$work/golden" "$work/ssd1/base.img"
+require "with the original base, it swaps roles" eval 'await replica_is thin current h2 && overlay=$(stat -c "%i %w" "$work/ssd1/thin.img") && quiet on 3 migrate thin h2 && await replica_is thin current h1'
 check "the overlay becomes a flat replica" eval 'test ! -e "$work/ssd1/thin.img.map" && cmp "$work/ssd1/base.img" "$work/ssd1/thin.img"'
 check "in place" eval '[ "$(stat -c "%i %w" "$work/ssd1/thin.img")" = "$overlay" ]'
 check "from which the machine can start" eval 'quiet on 3 stop thin && await replica_is thin exact h1 &&

@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include "base/files/file_range.h"
+#include "devices/block/block_map.h"
 #include "devices/block/block_nbd.h"
 #include "devices/virtio/virtio_blk.h"
 #include "vmm/machine_internal.h"
@@ -20,10 +21,28 @@ bool machine_disk_can_be_copied(struct machine *m, unsigned index)
            (disk->logical_block_size == 512 || m->config.disks[index].sector_size);
 }
 
-int machine_disk_check_length(struct machine *m, unsigned index, struct error *err)
+// Opening an overlay saves its base's stamp in the map.
+static bool machine_disk_base_has_changed(const struct machine *m, unsigned index)
+{
+    struct block_map_header map;
+    struct stat st;
+    if (m->config.disks[index].read_only || fstat(m->base_fds[index], &st) != 0 ||
+        !S_ISREG(st.st_mode) ||
+        block_map_read_header(m->map_fds[index], "", &map, &(struct error){0}) != 0)
+        return false;
+    return map.base_digest.is_known &&
+           map.base_digest.stamp.mtime_ns != file_stamp_of(&st).mtime_ns;
+}
+
+int machine_disk_check_intact(struct machine *m, unsigned index, struct error *err)
 {
     const struct disk_config *disk = &m->config.disks[index];
     struct stat st;
+    if (machine_disk_base_has_changed(m, index))
+        return error_set(err, ESTALE,
+                         "the base image of disk%u was modified. Restart the machine to verify it, "
+                         "or recover the disk from a replica or backup",
+                         disk->number);
     if (disk->is_qcow2 || fstat(m->lock_fds[index], &st) != 0 || !S_ISREG(st.st_mode) ||
         (uint64_t)st.st_size >= m->disks[index]->size)
         return 0;

@@ -250,7 +250,7 @@ uint64_t machine_disk_size(struct machine *m, unsigned index)
 {
     return DISK_SIZE;
 }
-int machine_disk_check_length(struct machine *m, unsigned index, struct error *err)
+int machine_disk_check_intact(struct machine *m, unsigned index, struct error *err)
 {
     return 0;
 }
