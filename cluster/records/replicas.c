@@ -144,8 +144,8 @@ int replica_check_stopped(const struct record_view *view, const struct machine_e
         return error_set(
             err, EBUSY,
             "'%s' is still assigned to host '%s'. If that host is down, see `ferry cluster "
-            "status`. If its disks are lost, run "
-            "`ferry stop %s` and try again. Otherwise, use `ferry migrate`, which loses no data",
+            "status`. If its disks are lost, run `ferry stop %s` and try again. Otherwise, use "
+            "`ferry migrate`, which loses no data",
             name, owner->host, name);
     if (owner->stage != OWNER_NONE && !record_view_owner_has_stopped(view, owner))
         return error_set(err, EBUSY,

@@ -21,7 +21,8 @@ bool machine_disk_can_be_copied(struct machine *m, unsigned index)
            (disk->logical_block_size == 512 || m->config.disks[index].sector_size);
 }
 
-// Opening an overlay saves its base's stamp in the map.
+// Opening an overlay saves its base's stamp in the map. Only that stamp can be compared here,
+// because block_base_check() opens files and starts a helper, which the sandbox forbids.
 static bool machine_disk_base_has_changed(const struct machine *m, unsigned index)
 {
     struct block_map_header map;
