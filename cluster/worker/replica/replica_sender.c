@@ -39,6 +39,7 @@ struct replica_sender {
     json_t *state; // the replica's, as last seen (replica_files.h); NULL: it's incomplete
     uint64_t confirmed_ns, time_ms, failing_ns, paused_ns, reported_ns; // see replica_sender.h
     struct error problem;
+    unsigned broken_copies; // consecutive updates that failed while reading a whole disk
     // The current update:
     struct snapshot_op op;
     struct backup_source source;
@@ -177,8 +178,11 @@ static int replica_sender_put(void *opaque, unsigned disk, uint64_t offset, cons
     struct replica_sender *s = opaque;
     enum block_action actions[BACKUP_SOURCE_BLOB / DIRTY_BLOCK_SIZE];
     if (s->is_whole && clock_boottime_ns() - s->reported_ns > NSEC_PER_SEC / 2) {
-        s->problem = (struct error){0}; // this may take hours, so don't keep showing an old error
-        s->failing_ns = 0;
+        // This may take hours, so only keep showing an error that has stopped the copy repeatedly.
+        if (s->broken_copies < 2) {
+            s->problem = (struct error){0};
+            s->failing_ns = 0;
+        }
         replica_sender_report(s);
     }
     if (!data)
@@ -525,6 +529,7 @@ static bool replica_sender_try_update(struct replica_sender *s)
     s->source = (struct backup_source){0};
     s->missing = 0;
     const bool has_failed = replica_sender_update(s, &err) != 0;
+    s->broken_copies = has_failed ? s->broken_copies + (s->is_whole && s->source.read_bytes) : 0;
     backup_source_close(&s->source);
     snapshot_op_close(&s->op);
     s->is_whole = false;
