@@ -788,6 +788,13 @@ static void follow_usage(const struct step *s)
     usage_follow(s->view, s->change, &report);
 }
 
+// Whether the machine is running on another host, and isn't migrating.
+static bool agent_runs_elsewhere(const struct agent_self *self, const struct owner_record *owner)
+{
+    return owner->stage == OWNER_STARTED && owner->disks.epoch == owner->epoch &&
+           strcmp(owner->host, self->host) != 0 && !migration_is_under_way(owner);
+}
+
 enum agent_action agent_machine_step(const struct agent_self *self, const struct record_view *view,
                                      const struct machine_entry *entry,
                                      const struct local_view *local, struct agent_machine *machine,
@@ -808,6 +815,8 @@ enum agent_action agent_machine_step(const struct agent_self *self, const struct
         machine->has_run = true;
         machine->failed_starts = 0;
     }
+    if (entry && agent_runs_elsewhere(self, &entry->owner))
+        machine->failures = machine->failed_starts = 0; // they mustn't count against its return
     // Someone who changes or starts a failing machine may have fixed the cause, so retry now.
     if (entry && machine->record_mod && machine->record_mod != entry->machine.mod)
         machine->not_before = 0;

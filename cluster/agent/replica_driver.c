@@ -160,9 +160,6 @@ static void replica_driver_follow(struct agent_driver *driver, const struct agen
         log_warning("machine %s: cannot replicate its disks: %s", slot->uuid, err.message);
     message_format(slot->replica_problem, sizeof(slot->replica_problem), "%s", err.message);
     slot->sends_replica = sends;
-    // The machine is running elsewhere, so old failures here mustn't count against a failover.
-    if (!sends && entry->owner.replica.state == REPLICA_CURRENT)
-        slot->machine.failures = slot->machine.failed_starts = 0;
     // The receiver may have moved a lost disk aside, which the status should show.
     driver->pools.is_stale |= !sends && slot->replica_state != entry->owner.replica.state;
     slot->replica_state = entry->owner.replica.state;

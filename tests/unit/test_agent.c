@@ -90,6 +90,22 @@ START_TEST(test_a_start_has_time_to_come_up)
 }
 END_TEST
 
+// With _i, the machine is still starting on the other host, and may come back.
+START_TEST(test_failures_are_reset_once_the_machine_runs_elsewhere)
+{
+    struct fixture f;
+    setup(&f);
+    struct record owner = {.key = record_key_of(RECORD_OWNER, UUID)};
+    owner.value.owner = (struct owner_record){
+        .stage = OWNER_STARTED, .host = "h2", .epoch = 7, .disks.epoch = _i ? 5 : 7};
+    add(&f, &owner);
+    agent_machine_failed(&f.machine, f.now);
+    step(&f, DEADLINE);
+    ck_assert_uint_eq(f.machine.failures, _i);
+    record_view_free(&f.view);
+}
+END_TEST
+
 // The machine is assigned to this host again before its process, of version 0.2.0, has paused.
 START_TEST(test_an_old_process_keeps_its_memory)
 {
@@ -734,6 +750,7 @@ int main(void)
     tcase_add_test(tcase, test_a_failover_is_recorded_even_if_its_guest_stops_immediately);
     tcase_add_loop_test(tcase, test_a_machine_that_never_ran_leaves_disks, 0, 3);
     tcase_add_loop_test(tcase, test_a_start_does_not_make_its_host_the_holder, 0, 2);
+    tcase_add_loop_test(tcase, test_failures_are_reset_once_the_machine_runs_elsewhere, 0, 2);
     tcase_add_test(tcase, test_a_shutdown_cancels_a_copy_of_disks);
     tcase_add_test(tcase, test_an_offline_migration_uses_nothing_and_never_starts_again);
     tcase_add_test(tcase, test_changes_are_valid_from_the_next_start_on);
