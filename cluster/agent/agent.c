@@ -410,6 +410,8 @@ static enum agent_action commit_ran(struct step *s)
 {
     struct owner_record *owner = agent_change_owner(s);
     const struct machine_record *old = &s->entry->machine;
+    if (owner->ran && !owner->disks.is_forced)
+        owner->disks.changes += !recorded_disks_equal(&owner->disks.list, &s->local->identities);
     owner->ran = true;
     owner->restored = false;
     owner->failed_hosts[0] = 0;

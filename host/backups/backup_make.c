@@ -50,11 +50,11 @@ struct making {
 static int making_find_line(struct making *m, const json_t *newest, struct error *err)
 {
     const struct machine_config *config = m->config;
-    // After a failover, the disks may be missing writes that the last backup has.
-    const bool has_failed_over =
-        m->request->failover_epoch > json_field_number(m->last.record, "failover_epoch");
+    // If the cluster itself began a new branch, the disks are current although they've diverged.
+    const bool may_diverge =
+        m->request->disk_changes > json_field_number(m->last.record, "disk_changes");
     const struct backup_head head = {
-        newest, has_failed_over ? NULL : json_object_get(m->last.record, "description")};
+        newest, may_diverge ? NULL : json_object_get(m->last.record, "description")};
     struct error why = {0};
     if (backup_line_continue(&head, config, &m->line, &why) == 0)
         return 0;
@@ -328,8 +328,8 @@ static int making_store_record(struct making *m, struct error *err)
         json_pack("{s:i, s:I, s:o, s:O, s:{}, s:O*}", "version", BACKUP_RECORD_VERSION, "number",
                   (json_int_t)m->number, "description", making_describe(config), "omitted",
                   m->omitted, "points", "extra", m->request->extra);
-    if (m->request->failover_epoch)
-        json_field_set_number(record, "failover_epoch", m->request->failover_epoch);
+    if (m->request->disk_changes)
+        json_field_set_number(record, "disk_changes", m->request->disk_changes);
     if (!home->config) {
         json_t *machines = backup_host_list_machines(home->runtime_dir);
         backup_host_note_machine(machines, m->request->name, config); // it may not be saved

@@ -55,13 +55,14 @@ json_t *disk_record_to_json(const struct disk_record *record)
     for (unsigned i = 0; i < DISK_RECORD_RESTORES_LIMIT && record->known_until[i]; i++)
         if (json_array_append_new(known, json_integer((json_int_t)record->known_until[i])) != 0)
             return NULL;
-    return json_pack("{s:I, s:I, s:O*, s:b, s:O, s:s*, s:s*, s:o*}", "epoch",
+    return json_pack("{s:I, s:I, s:O*, s:b, s:O, s:s*, s:s*, s:o*, s:o*}", "epoch",
                      (json_int_t)record->epoch, "forgotten_from",
                      (json_int_t)record->forgotten_from, "known_until", known, "forced",
                      record->is_forced, "list", list, "last_host",
                      record->last_host[0] ? record->last_host : NULL, "proofs",
                      record->proofs[0] ? record->proofs : NULL, "protection",
-                     record->protection ? json_integer(record->protection) : NULL);
+                     record->protection ? json_integer(record->protection) : NULL, "changes",
+                     record->changes ? json_integer((json_int_t)record->changes) : NULL);
 }
 
 void disk_record_from_json(struct disk_record *record, const json_t *object)
@@ -72,6 +73,7 @@ void disk_record_from_json(struct disk_record *record, const json_t *object)
     for (unsigned i = 0; i < DISK_RECORD_RESTORES_LIMIT; i++)
         record->known_until[i] = (uint64_t)json_integer_value(json_array_get(known, i));
     record->protection = (uint32_t)json_field_number(object, "protection");
+    record->changes = json_field_number(object, "changes");
     record->is_forced = json_is_true(json_object_get(object, "forced"));
     snprintf(record->last_host, sizeof(record->last_host), "%s",
              json_field_text(object, "last_host"));

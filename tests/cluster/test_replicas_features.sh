@@ -97,6 +97,9 @@ require "it fails over again" await runs_on db h2
 host_boot 1
 await replica_is db current h1
 check "which doesn't stop the backups either" backs_up
+extra=$(machine_field db 'description.disks[2].path')
+require "a disk is detached" eval 'is_exact db h1 && quiet on 3 set db --remove disk2 && restarts db h1'
+check "reattaching it doesn't stop them" eval 'quiet on 3 set db --disk "$extra" && await replica_is db current h1 && backs_up'
 quiet on 3 migrate db h1 && await replica_is db current h2
 revert_disks() { for lost in "$work"/ssd1/*.lost-*[0-9]; do cp "$lost" "${lost%.*}" && cp "$lost.epoch" "${lost%.*}.epoch" || return; done; }
 require "it's forced to start from the disks that a failover replaced" eval 'is_exact db h2 && revert_disks && quiet on 3 start db --force'
