@@ -1,0 +1,28 @@
+#!/bin/sh
+# test: check kvm namespaces leases
+# A replica that can't catch up because its pool is too small is reported, and recovers once there is space.
+security=
+. tests/lib/hosts.sh
+. tests/lib/replicas.sh
+lease_seconds=8 lease_times="--lease 8s --deadline 7s --stop 500ms --renew 400ms" # long enough for a busy computer
+mount -t tmpfs -o size=64m small "$work/ssd1" || skip_all "the whole script" "no permission to mount"
+at_exit "umount -l $work/ssd1"
+cp "$shared/testguest.elf" "$work/ssd1"
+require "two hosts and a witness form a cluster" replica_hosts_start
+has_written() { on 3 vm logs db | grep "wrote=$1"; }
+
+require "a guest fills its disks" eval 'create_writer db "pause_us=300 flush=0 count=4000" --replica h2 &&
+    await has_written 4000 && await replica_is db current h2'
+require "and rewrites them while its first host is down" eval 'quiet on 1 cluster shutdown && power_off 1 && await has_written 8000'
+
+# The changes don't fit in the log, and the slow link lets each attempt report some progress before it fails.
+cat /dev/zero >"$work/ssd1/filler" 2>/dev/null
+truncate -s -12M "$work/ssd1/filler"
+ip netns exec "$net-2" tc qdisc replace dev eth0 root tbf rate 30mbit burst 64k latency 100ms ||
+    skip_all "the whole script" "cannot limit a link's rate"
+host_boot 1
+check "a whole-disk copy that keeps failing partway is reported" await status_warns "'db'.*pool is full" 3
+rm "$work/ssd1/filler"
+check "and completes once there is space" await replica_is db current h1
+invariant "with the same contents" eval 'quiet on 3 stop db && await replica_is db exact h1 && replica_matches db'
+finish
