@@ -179,12 +179,13 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
                                                       !config->disks[i].read_only};
     int r = b->blob ? 0 : error_set(err, ENOMEM, "out of memory");
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
-        source->disks[i].is_deleted = deleted[i].fds[BLOCK_IN_IMAGE] >= 0;
+        source->disks[i].is_deleted = running_disks_has_any(&deleted[i]);
         source->disks[i].why_omitted = backup_source_why_omitted(b, &b->disks[i]);
         if (!source->disks[i].why_omitted)
             r = backup_source_open_disk(&b->disks[i], client, err);
         source->disks[i].size = b->disks[i].reader.size;
         source->disks[i].image_fd = b->disks[i].files.fds[BLOCK_IN_IMAGE];
+        source->disks[i].map_fd = b->disks[i].files.fds[BLOCK_IN_MAP];
         if (b->disks[i].files.fds[BLOCK_IN_BASE] >= 0)
             source->disks[i].base = config->disks[i].base;
     }

@@ -9,6 +9,7 @@
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "devices/block/block_image.h"
+#include "devices/block/block_overlay.h"
 #include "devices/block/overlay_mark.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/inventory.h"
@@ -36,16 +37,19 @@ static enum disk_verdict managed_disk_judge(const struct disk_config *disk,
 
 // ---- the file behind a replica ----
 
-static struct disk_binding managed_disk_binding_of(const struct disk_config *disk, int image_fd)
+// An overlay is only the same disk together with its map. `map_fd` is negative for other disks.
+static struct disk_binding managed_disk_binding_of(const struct disk_config *disk, int image_fd,
+                                                   int map_fd)
 {
     char path[PATH_MAX];
     struct stat st = {0};
     snprintf(path, sizeof(path), "%s.epoch", disk->path);
     const struct inventory_file_id epoch_file = inventory_read_file_id(path),
-                                   image = inventory_file_id_of(image_fd);
+                                   image = inventory_file_id_of(image_fd),
+                                   map = inventory_file_id_of(map_fd);
     fstat(image_fd, &st);
     return (struct disk_binding){.epoch_file = epoch_file.inode ^ epoch_file.born_ns,
-                                 .image = image.inode ^ image.born_ns,
+                                 .image = (image.inode ^ image.born_ns) + (map.inode ^ map.born_ns),
                                  .size = overlay_disk_size((uint64_t)st.st_size)};
 }
 
@@ -65,16 +69,23 @@ static int managed_disk_compare_bindings(const struct disk_config *disk, struct 
 
 static int managed_disk_check_binding(const struct disk_config *disk, struct error *err)
 {
+    char path[PATH_MAX];
+    const int kind = block_overlay_find_kind(disk->path, NULL);
     auto_close int fd = path_open(disk->path, O_PATH | O_CLOEXEC, 0);
+    if (fd < 0 || kind < 0 || (disk->base && kind == BLOCK_OVERLAY_NONE))
+        return 0; // opening the disk fails with a better message
+    auto_close int map = kind == BLOCK_OVERLAY_NEEDED && !block_overlay_map_path(disk->path, path)
+                             ? path_open(path, O_PATH | O_CLOEXEC, 0)
+                             : -1;
     return managed_disk_compare_bindings(disk, disk_epoch_read_binding(disk->path),
-                                         managed_disk_binding_of(disk, fd), err);
+                                         managed_disk_binding_of(disk, fd, map), err);
 }
 
-int managed_disk_bind(const struct disk_config *disk, int image_fd, bool is_running,
+int managed_disk_bind(const struct disk_config *disk, int image_fd, int map_fd, bool is_running,
                       struct error *err)
 {
     const struct disk_binding bound = disk_epoch_read_binding(disk->path);
-    struct disk_binding now = managed_disk_binding_of(disk, image_fd);
+    struct disk_binding now = managed_disk_binding_of(disk, image_fd, map_fd);
     char holder[80];
     const int r = managed_disk_compare_bindings(disk, bound, now, err);
     if (now.image != bound.image) {

@@ -17,10 +17,11 @@ int managed_disk_check(const struct disk_config *disk, const struct disk_expecta
 int managed_disks_check(const struct machine_config *config,
                         const struct disk_expectation *expected, unsigned new_disks,
                         struct error *err);
-// Records that the disk is being replicated from `image_fd`, so that managed_disk_check() rejects a
-// replacement that would overwrite the replica. Fails with -ESTALE if the file was already
-// replaced, truncated or emptied. Only writes if the file's identity or size has changed.
-int managed_disk_bind(const struct disk_config *disk, int image_fd, bool is_running,
+// Records that the disk is being replicated from `image_fd`, and from `map_fd` if it's an overlay
+// (otherwise -1), so that managed_disk_check() rejects a replacement that would overwrite the
+// replica. Fails with -ESTALE if a file was already replaced, truncated or emptied. Only writes if
+// the files' identity or size has changed.
+int managed_disk_bind(const struct disk_config *disk, int image_fd, int map_fd, bool is_running,
                       struct error *err);
 // Labels the images that have no identity yet or start a new branch, and puts all identities into
 // `config`. Images that were claimed under a later epoch than `epoch` keep their labels.

@@ -29,6 +29,8 @@ check "and doesn't overwrite the replica" cmp "$work/original" "$work/ssd2/$disk
 mv "$work/original" "$work/ssd1/$disk"
 truncate -s 1M "$work/ssd1/existing.img" && quiet on 3 set db --disk ssd:existing.img 2>/dev/null
 says "a failover is rejected while the replica is missing an attached file" 1 "*doesn't include disk3*" on 3 start db --from-replica --yes
+truncate -s 1M "$work/ssd1/only-here.img" && quiet on 3 set db --remove disk3 --disk ssd:pending.img,base=ssd:only-here.img 2>/dev/null
+says "or a new overlay" 1 "*doesn't include disk3*" on 3 start db --from-replica --yes
 quiet on 3 set db --remove disk3 2>/dev/null
 require "the original is accepted again" eval 'quiet on 3 start db && await replica_is db current h2'
 
@@ -44,6 +46,22 @@ quiet on 3 set cold --remove disk1 --remove disk2 --remove disk3 2>/dev/null
 check "detaching a disk that the holder has lost keeps the replica's copy" await eval 'test -s "$work"/ssd2/doomed.img.lost-*[0-9]'
 check "as does detaching an overlay whose base is lost" await eval 'cmp "$work/ssd1/base.img" "$work"/ssd2/orphan.img.lost-*[0-9]'
 check "but not that of an intact disk" await eval '! ls "$work/ssd2/$kept"*'
+
+# ---- an overlay's other files ----
+cp "$work/ssd1/base.img" "$work/ssd1/template.img"
+require "a clone of a template runs" eval 'create_writer copy "" --replica h2 --disk ssd:copy.img,base=ssd:template.img &&
+    await replica_is copy current h2 && quiet on 3 stop copy && await replica_is copy exact h2'
+mv "$work/ssd1/copy.img.map" "$work/map" && quiet on 3 set copy --remove disk2 --disk ssd:copy.img 2>/dev/null
+says "without its map, the overlay isn't accepted as a whole disk" 1 "*disk2 was replaced*--from-replica*" on 3 start copy
+invariant "so the only complete copy is intact" cmp "$work/ssd1/base.img" "$work/ssd2/copy.img"
+mv "$work/map" "$work/ssd1/copy.img.map"
+require "with its map, it runs again" eval 'quiet on 3 stop copy && quiet on 3 set copy --remove disk2 --disk ssd:copy.img,base=ssd:template.img &&
+    quiet on 3 start copy && await replica_is copy current h2'
+rm "$work/ssd1/template.img"
+check "a base that is deleted while in use is reported" await status_warns "'copy'.*deleted or replaced.*--from-replica" 3
+check "and the machine recovers from its replica" eval 'quiet on 3 kill copy && quiet on 3 start copy --from-replica --yes &&
+    cmp "$work/ssd1/base.img" "$work/ssd2/copy.img"'
+quiet on 3 stop copy && quiet on 3 set copy --replica off 2>/dev/null && quiet on 3 vm rm copy --yes --wait 2>/dev/null
 
 # ---- a live migration of a truncated disk ----
 require "another machine runs" eval 'create_writer log "" --replica h2 && await replica_is log current h2'

@@ -533,7 +533,6 @@ static const struct {
     {OVERWRITTEN, .file = {DISK_COPY_UNDECIDED, .epoch = FAILOVER_EPOCH}},
     {OVERWRITTEN, .file = {.copy = DISK_COPY_INCOMPLETE}},
     {OVERWRITTEN, .file = {DISK_COPY_REPLICA, .epoch = LATER_EPOCH, .branch = 4}},
-    {OVERWRITTEN, .file = {DISK_COPY_REPLICA, .uuid = DB}},
     // The file may have writes that exist nowhere else.
     {MOVED, .file = {.copy = DISK_COPY_NONE}},
     {MOVED, .file = {.is_users = true}},
@@ -542,6 +541,7 @@ static const struct {
     {MOVED, .file = {DISK_COPY_OLD, .step = {"@", SCENE_TOUCHED}}},
     {MOVED, .file = {DISK_COPY_OLD, .branch = 4}},
     {MOVED, .file = {DISK_COPY_OLD, .uuid = DB}},
+    {MOVED, .file = {DISK_COPY_REPLICA, .uuid = DB}},
     {MOVED, .job = "{'failover': " FAILOVER(6, 5, 1000) "}"},
     {KEPT, .file = {.step = {LOST, "from an earlier failover"}}},
     // The file isn't a spare copy of this machine's disk, or something else depends on it.

@@ -709,10 +709,11 @@ static bool replica_files_have_disk(const json_t *state, const struct disk_confi
 {
     if (json_field_number(job, "copied") >> index & 1)
         return json_list_find(json_object_get(state, "images"), "path", disk->path);
+    // A pending overlay may already exist on the holder, and this host may not have its base.
     const bool must_exist =
         disk->read_only
             ? json_list_has(json_object_get(job, "files"), disk->path)
-            : json_field_number(job, "new_disks") >> index & 1 && !disk->size && !disk->base;
+            : json_field_number(job, "new_disks") >> index & 1 && (!disk->size || disk->base);
     return !must_exist || access(disk->path, F_OK) == 0;
 }
 

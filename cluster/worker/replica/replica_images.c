@@ -306,9 +306,11 @@ static int replica_image_take_over(struct replica_files *replica, const json_t *
         return -err->code;
     replica_image_examine(replica, image, &found);
     replica_image_lost_path(path, found.evidence.epoch, lost);
+    // If a new disk has taken the path, the previous disk's file no longer exists on the holder.
     const bool is_spare =
         found.state == DISK_STATE_OLD || found.state == DISK_STATE_INCOMPLETE ||
-        (found.evidence.copy == DISK_COPY_REPLICA && !found.evidence.label.is_only_copy);
+        (found.evidence.copy == DISK_COPY_REPLICA && !found.evidence.label.is_only_copy &&
+         uuid_equal(&found.evidence.label.uuid, &found.label.uuid));
     const bool is_lost = found.is_own && !is_spare && (found.exists || access(lost, F_OK) == 0);
     const struct disk_facts spare = {.state = DISK_STATE_INCOMPLETE, .made_by_ferry = true};
     found.label.made_by_ferry = !found.exists || is_lost || pool_was_made_for(path, machine) ||

@@ -473,7 +473,9 @@ static int replica_sender_bind(const struct replica_sender *s, struct error *err
             continue;
         if (is_stale)
             r = disk_epoch_unbind(disk->path, err);
-        r = r ?: managed_disk_bind(disk, s->source.disks[i].image_fd, s->op.client, err);
+        r = r
+                ?: managed_disk_bind(disk, s->source.disks[i].image_fd, s->source.disks[i].map_fd,
+                                     s->op.client, err);
     }
     return r;
 }
