@@ -6,6 +6,7 @@
 #include "base/units.h"
 #include "devices/virtio/virtio_balloon.h"
 #include "vmm/machine_internal.h"
+#include "vmm/machine_plugged_memory.h"
 
 static void machine_balloon_on_changed(void *opaque)
 {
@@ -33,7 +34,7 @@ bool machine_has_balloon(const struct machine *m)
 int machine_balloon_set(struct machine *m, uint64_t bytes, struct error *err)
 {
     char text[32];
-    uint64_t size = m->config.memory;
+    uint64_t size = machine_plugged_memory_total(m);
     if (!m->balloon)
         return error_set(err, ENOTSUP,
                          "the machine has no balloon device. Start it with --balloon");
@@ -84,7 +85,7 @@ static json_t *statistics_object(const struct virtio_balloon_status *status)
 json_t *machine_balloon_status(struct machine *m)
 {
     struct virtio_balloon_status status;
-    uint64_t size = m->config.memory;
+    uint64_t size = machine_plugged_memory_total(m);
     virtio_balloon_status(m->balloon, &status);
     // The value comes from the guest and can be anything.
     uint64_t actual = status.actual < size ? status.actual : size;

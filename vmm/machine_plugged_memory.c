@@ -210,6 +210,11 @@ void machine_plugged_memory_reset(struct machine *m)
 
 // ---- resizing ----
 
+uint64_t machine_plugged_memory_total(const struct machine *m)
+{
+    return machine_config_boot_size(&m->config).memory + guest_memory_plugged_size(&m->ram.memory);
+}
+
 int machine_plugged_memory_prepare(struct machine *m, uint64_t bytes, struct error *err)
 {
     const struct boot_size boot = machine_config_boot_size(&m->config);

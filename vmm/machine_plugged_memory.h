@@ -11,6 +11,10 @@
 int machine_plugged_memory_restore(struct machine *machine, const struct memory_blocks *blocks,
                                    struct error *err);
 
+// Returns the boot size plus the plugged blocks, in bytes. The configuration's `memory` is larger
+// until the guest has plugged everything that was requested.
+uint64_t machine_plugged_memory_total(const struct machine *machine);
+
 // The remaining functions are for the files of vmm/.
 
 // Adds the RAM region, after the CPU model is chosen and before any device exists. At a cold start,

@@ -167,7 +167,7 @@ json_t *machine_size_status(struct machine *m)
     const struct boot_size boot = machine_config_boot_size(&m->config);
     struct device *device = m->memory_device;
     const uint64_t requested = boot.memory + (device ? virtio_mem_requested(device) : 0);
-    const uint64_t actual = boot.memory + guest_memory_plugged_size(&m->ram.memory);
+    const uint64_t actual = machine_plugged_memory_total(m);
     json_t *cpus =
         machine_size_to_json(boot.cpus, boot.max_cpus, machine_resize_cpu_counts(m).requested,
                              m->vcpus.count, machine_resize_guest_accepts_vcpus(m));

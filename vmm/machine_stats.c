@@ -16,6 +16,7 @@
 #include "vmm/machine_counters.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
+#include "vmm/machine_plugged_memory.h"
 
 static uint64_t resident_bytes(int statm_fd)
 {
@@ -31,7 +32,7 @@ static uint64_t resident_bytes(int statm_fd)
 static json_t *memory_stats(struct machine *m)
 {
     json_t *memory = json_object();
-    json_field_set_number(memory, "size_bytes", m->config.memory);
+    json_field_set_number(memory, "size_bytes", machine_plugged_memory_total(m));
     json_field_set_number(memory, "process_resident_bytes", resident_bytes(m->statm_fd));
     if (m->stats_fd >= 0) {
         json_field_set_number(memory, "mapped_4k_pages", kvm_statistic(m->stats_fd, "pages_4k"));

@@ -2,7 +2,9 @@
 // rewriting and verifying pages all over its blocks, and prints "memory blocks=N" as it does so.
 // - Block 1 is never plugged, so that the region has a hole.
 // - Like Linux, it repeats a request that was "busy" only after a configuration change.
-// - keep=1 never unplugs a block.
+// - keep=1 never unplugs a block, and stall=1 never plugs one.
+// - total=SIZE adds a balloon driver that only sends statistics. They show SIZE plus the plugged
+//   blocks, which offline=1 omits, and that all of it is available except for used=SIZE.
 // - reboot=1 resets the machine when an unplug request is "busy".
 // - read=1 submits a disk read as soon as it has a block.
 // - eoi=1 points KVM's PV EOI MSR at its first block, and leaves it there.
@@ -86,7 +88,7 @@ static void memory_follow(void)
     static int busy_generation = -1;
     const int generation = device.common->config_generation;
     virtio_config_read(&device, 0, &config, sizeof(config));
-    const uint64_t wanted = config.requested / config.block_size;
+    const uint64_t wanted = option_number("stall", 0) ? 0 : config.requested / config.block_size;
     const bool unplugs = blocks > wanted && !option_number("keep", 0);
     unsigned response = ACK;
     if (generation == busy_generation)
@@ -154,6 +156,33 @@ static void memory_read_disk_once(void)
     virtqueue_kick(&requests);
 }
 
+static void memory_send_statistics(void)
+{
+    enum { BALLOON_F_STATS = 1 << 1, QUEUE_STATISTICS = 2, TOTAL = 5, AVAILABLE = 6 };
+    static struct virtio_device balloon;
+    static struct virtqueue statistics;
+    static struct __attribute__((packed)) statistic {
+        uint16_t tag;
+        uint64_t value;
+    } values[2];
+    void *token;
+    if (!balloon.common) {
+        if (!virtio_open(&balloon, VIRTIO_BALLOON, 0, BALLOON_F_STATS) ||
+            !virtqueue_open(&statistics, &balloon, QUEUE_STATISTICS, 0))
+            return;
+        virtio_ready(&balloon);
+    } else if (!virtqueue_take(&statistics, &token, NULL)) {
+        return;
+    }
+    const uint64_t online = option_number("offline", 0) ? 0 : blocks * config.block_size;
+    const uint64_t total = option_number("total", 0) + online;
+    values[0] = (struct statistic){TOTAL, total};
+    values[1] = (struct statistic){AVAILABLE, total - option_number("used", 0)};
+    virtqueue_add(&statistics, &(struct virtqueue_buffer){values, sizeof(values), false}, 1,
+                  values);
+    virtqueue_kick(&statistics);
+}
+
 bool test_memory(void)
 {
     cpu_start_all();
@@ -165,6 +194,8 @@ bool test_memory(void)
     console_line("memory ready plugged=%lu", config.plugged / config.block_size);
     for (unsigned round = 0;; round++) {
         memory_follow();
+        if (option_number("total", 0))
+            memory_send_statistics();
         if (blocks && option_number("hostile", 0))
             return memory_attack() && memory_churn();
         if (blocks && option_number("read", 0))

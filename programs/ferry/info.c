@@ -278,12 +278,14 @@ static void info_print(const json_t *machine, const struct machine_config *now)
     info_print_line("CPUs:", info_format_value(json_object_get(machine, "cpus"), text));
     if (!cpu_settings_are_default(&now->cpu_time))
         info_print_line("CPU time:", info_format_value(json_object_get(machine, "cpu_time"), text));
-    info_print_line("Memory:", units_format_size(now->memory, text, sizeof(text)));
+    info_print_line("Memory:",
+                    units_format_size(json_field_number(machine, "memory"), text, sizeof(text)));
     const json_t *balloon = json_object_get(machine, "balloon");
     const uint64_t target = json_field_number(balloon, "target_bytes");
-    if (target && target < now->memory)
-        printf("%-10s guest has %s (target: %s)\n", "Balloon:",
-               units_format_size(json_field_number(balloon, "current_bytes"), text, sizeof(text)),
+    const uint64_t current = json_field_number(balloon, "current_bytes");
+    if (current != target || target < json_field_number(balloon, "size_bytes"))
+        printf("%-10s guest has %s (target: %s)\n",
+               "Balloon:", units_format_size(current, text, sizeof(text)),
                units_format_size(target, size, sizeof(size)));
     info_print_size(json_object_get(machine, "size"));
     info_print_line("Nested:", json_field_flag(machine, "nested") ? "yes" : "");
@@ -309,8 +311,10 @@ static void info_show(const struct common_options *common, json_t *machine, cons
                         next ? info_list_pending(devices, now, next) : json_array());
     json_object_set_new(machine, "devices", devices);
     json_object_set_new(machine, "nested", json_boolean(cpu_model_is_nested(now->cpu_model)));
+    // The configuration includes growth that the guest hasn't accepted yet.
+    const json_t *memory = json_object_get(json_object_get(live, "size"), "memory");
+    json_field_set_number(machine, "memory", json_field_number(memory, "actual") ?: now->memory);
     json_object_set_new(machine, "cpus", json_integer(now->cpus));
-    json_object_set_new(machine, "memory", json_integer((json_int_t)now->memory));
     json_object_set_new(machine, "cpu_time", cpu_settings_to_json(&now->cpu_time));
     if (common->format == OUTPUT_JSON)
         output_json(machine);

@@ -16,6 +16,7 @@
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_plugged_memory.h"
 #include "vmm/machine_resize.h"
 
 struct machine {
@@ -63,6 +64,10 @@ int machine_set_cpu_time(struct machine *machine, const struct cpu_settings *set
 int machine_resize(struct machine *machine, uint64_t cpus, uint64_t memory, struct error *why)
 {
     return error_set(why, ENOTSUP, "the size is fixed");
+}
+uint64_t machine_plugged_memory_total(const struct machine *machine)
+{
+    return machine_config(machine)->memory;
 }
 json_t *machine_size_status(struct machine *machine)
 {

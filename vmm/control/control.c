@@ -26,6 +26,7 @@
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_plugged_memory.h"
 #include "vmm/machine_resize.h"
 
 enum { MEMORY_READ_LIMIT = 256 * 1024 };
@@ -116,12 +117,12 @@ static json_t *machine_summary(const struct control *control)
     const struct machine_config *config = machine_config(control->machine);
     char uuid[UUID_TEXT_SIZE];
     uint64_t uptime = machine_counters_uptime_ns(control->machine);
-    json_t *summary =
-        json_pack("{s:s, s:s, s:s, s:i, s:i, s:I, s:I, s:s}", "name", config->name, "uuid",
-                  uuid_format(&config->uuid, uuid), "state",
-                  machine_state_name(machine_state(control->machine)), "pid", (int)getpid(), "cpus",
-                  (int)config->cpus, "memory", (json_int_t)config->memory, "uptime_ms",
-                  (json_int_t)(uptime / NSEC_PER_MSEC), "version", FERRY_VERSION);
+    json_t *summary = json_pack(
+        "{s:s, s:s, s:s, s:i, s:i, s:I, s:I, s:s}", "name", config->name, "uuid",
+        uuid_format(&config->uuid, uuid), "state",
+        machine_state_name(machine_state(control->machine)), "pid", (int)getpid(), "cpus",
+        (int)config->cpus, "memory", (json_int_t)machine_plugged_memory_total(control->machine),
+        "uptime_ms", (json_int_t)(uptime / NSEC_PER_MSEC), "version", FERRY_VERSION);
     if (summary && machine_is_managed(control->machine)) {
         json_object_set_new(summary, "lease", lease_summary(control->machine));
         json_object_set_new(summary, "has_booted",

@@ -58,7 +58,8 @@ static uint64_t statistics_memory(const struct domain *domain, const json_t *sta
 {
     const uint64_t all = domain_select_config(domain, false)->config.memory;
     const uint64_t current = json_field_number(json_object_get(stats, "balloon"), "current_bytes");
-    return current && current < all ? current : all;
+    const uint64_t plugged = json_field_number(json_object_get(stats, "memory"), "size_bytes");
+    return MIN(current ?: plugged ?: all, all);
 }
 
 uint64_t domain_current_memory(const struct domain *domain)

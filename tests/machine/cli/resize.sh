@@ -82,6 +82,15 @@ says "growth is deferred if the host is short of memory" 0 "*next start*safety m
     env FERRY_RAM_MARGIN=1024T ferry set greedy --memory 288M
 check "but still withdraws the shrink" info greedy '.size.memory.requested == 160 * 1048576'
 ferry kill greedy >/dev/null
+
+require "a guest doesn't plug the memory that it's offered" eval 'run slow "memory stall=1 total=32M used=30M" --balloon --max-memory 1G &&
+    await info slow .balloon.driver && not ferry set slow --memory 288M --timeout 10ms'
+says "ferry info shows its actual size" 0 "*Memory: *32 MiB?Maximum:*Requested: 1 CPU, 288 MiB*" ferry info slow
+check "in JSON, too" info slow '[.memory, .balloon.current_bytes] | all(. == 32 * 1048576)'
+says "as does ferry ps" 0 33554432 eval 'ferry ps --format json | jq ".[] | select(.name == \"slow\") | .memory"'
+says "and ferry stats" 0 "*memory *32 MiB, *32 MiB assigned*" ferry stats slow
+ferry kill slow >/dev/null
+
 require "a guest has 16 MiB to spare" run busy "balloon size=16M available=1" --balloon --memory 64M
 await info busy .balloon.statistics.available_bytes
 says "so it isn't asked for more" 0 "*next start*only has 16 MiB available*" ferry set busy --memory 40M
@@ -97,6 +106,7 @@ require "a guest never deflates its balloon" eval 'run stuck "balloon size=16M k
     await info stuck .balloon.driver && ferry set stuck --memory 56M'
 says "so returning to the boot size falls short" 1 "*still in progress*requested 64 MiB, but the guest has 56 MiB*" \
     ferry set stuck --memory 64M --timeout 10ms
+says "as ferry info shows" 0 "*Balloon: *guest has 56 MiB (target: 64 MiB)*" ferry info stuck
 ferry pause stuck >/dev/null
 says "or is deferred while the machine is paused" 0 "*next start*paused" ferry set stuck --memory 64M --timeout 10ms
 require "a guest stops sending statistics" run mute "balloon size=16M available=1 mute=1" --balloon --memory 64M

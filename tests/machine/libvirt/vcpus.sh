@@ -33,5 +33,15 @@ says "but no further" 1 "*maximum of 160 MiB*" virsh setmem ram 1G --live
 check "shrinking it unplugs the added memory" eval 'virsh setmem ram 32M --live && described ram ".memory == 33554432"'
 check "which can be repeated without a balloon" virsh setmem ram 32M --live
 says "a size whose unit was forgotten is rejected" 1 "*at least 16 MiB*in KiB*" virsh setmem ram 2048 --live --config
+
+starts_small() { # NAME GUEST-OPTIONS
+    virsh "define $(domain_xml "$1" "memory total=32M $2" "<memballoon model='virtio'/>"); setmaxmem $1 288M --config;
+        setmem $1 32M --config; start $1" && await has_printed "$1" blocks=0
+}
+require "a guest doesn't finish growing" eval 'starts_small slow stall=1 && not ferry set slow --memory 288M --timeout 10ms'
+says "so dominfo shows its actual size" 0 "*Used memory: *32768 KiB*" virsh dominfo slow
+require "neither does a guest without a balloon" eval 'run bare "memory stall=1" --max-memory 1G &&
+    await has_printed bare blocks=0 && not ferry set bare --memory 288M --timeout 10ms'
+says "which its XML shows" 0 "*<currentMemory unit='KiB'>32768<*" virsh dumpxml bare
 says "virsh dump points to ferry's command" 1 "*ferry dump*" virsh dump --memory-only web "$work/core"
 finish
