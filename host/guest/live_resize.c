@@ -106,15 +106,12 @@ static void live_resize_plan_memory(struct live_resize *resize, const struct gue
 
 // Whether the change takes more memory from the guest than earlier requests already do. Repeating
 // or relaxing an unfinished request can't make things worse.
-static bool live_resize_takes_more(const struct size_change *memory, const json_t *status,
-                                   const json_t *balloon)
+static bool live_resize_takes_more(const struct size_change *memory, const json_t *balloon)
 {
-    const uint64_t requested = json_field_number(json_object_get(status, "memory"), "requested");
-    const uint64_t ballooned = json_field_number(balloon, "target_bytes");
     if (memory->wanted >= memory->previous)
         return false;
-    return (memory->target && memory->target < requested) ||
-           memory->wanted < MIN(requested ?: UINT64_MAX, ballooned);
+    return (memory->target && memory->target < memory->requested) ||
+           memory->wanted < MIN(memory->requested, json_field_number(balloon, "target_bytes"));
 }
 
 // Replaces *balloon until it has statistics that the guest sent after `since_ns`. Returns whether
@@ -178,26 +175,24 @@ static int live_resize_check_available(struct live_resize *resize, struct contro
     return 0;
 }
 
-void live_resize_withdraw_shrink(struct size_change *change)
+void live_resize_withdraw(struct size_change *change)
 {
-    if (change->target || change->wanted <= change->previous || !change->is_shrinking)
-        return;
-    change->target = change->previous;
-    change->is_shrinking = false;
+    const bool is_on_the_way = change->requested >= MIN(change->previous, change->wanted) &&
+                               change->requested <= MAX(change->previous, change->wanted);
+    if (change->wanted && !change->target && !is_on_the_way)
+        change->target = change->requested = change->previous;
 }
 
 static void live_resize_observe(struct size_change *change, const json_t *status, uint64_t size)
 {
-    const uint64_t actual = json_field_number(status, "actual");
-    change->previous = actual ?: size;
-    change->is_shrinking = json_field_number(status, "requested") < actual;
+    change->previous = json_field_number(status, "actual") ?: size;
+    change->requested = json_field_number(status, "requested") ?: size;
 }
 
-// `usable` is the size that the guest has now, which excludes its balloon.
-static void live_resize_defer_paused(struct size_change *change, uint64_t usable)
+static void live_resize_defer_paused(struct size_change *change)
 {
-    if (!change->wanted || (change->wanted == change->previous && change->wanted == usable) ||
-        (change->deferred.code && (!change->target || change->wanted > change->previous)))
+    if (!change->wanted || (change->wanted == change->previous && !change->ballooned) ||
+        (change->deferred.code && !change->target))
         return;
     change->target = 0;
     error_set(&change->deferred, EAGAIN, "the machine is paused");
@@ -219,19 +214,21 @@ int live_resize_plan(struct live_resize *resize, struct control_client *machine,
         return -err->code;
     live_resize_observe(&resize->cpus, json_object_get(status, "cpus"), now->cpus);
     live_resize_observe(&resize->memory, json_object_get(status, "memory"), now->memory);
+    resize->memory.ballooned =
+        json_field_number(balloon, "size_bytes") - json_field_number(balloon, "current_bytes");
     if (resize->cpus.wanted)
         live_resize_plan_cpus(&resize->cpus, resize->name, &now->boot_size, status);
     if (resize->memory.wanted)
         live_resize_plan_memory(resize, now, status, balloon);
-    live_resize_withdraw_shrink(&resize->cpus);
-    live_resize_withdraw_shrink(&resize->memory);
     if (strcmp(json_field_text(summary, "state"), "paused") == 0) {
-        live_resize_defer_paused(&resize->cpus, resize->cpus.previous);
-        const uint64_t usable = json_field_number(balloon, "current_bytes");
-        live_resize_defer_paused(&resize->memory, usable ?: resize->memory.previous);
-    } else if (balloon && live_resize_takes_more(&resize->memory, status, balloon)) {
-        return live_resize_check_available(resize, machine, &balloon, start_ns, err);
+        live_resize_defer_paused(&resize->cpus);
+        live_resize_defer_paused(&resize->memory);
+    } else if (balloon && live_resize_takes_more(&resize->memory, balloon) &&
+               live_resize_check_available(resize, machine, &balloon, start_ns, err)) {
+        return -err->code;
     }
+    live_resize_withdraw(&resize->cpus);
+    live_resize_withdraw(&resize->memory);
     return 0;
 }
 
@@ -390,23 +387,22 @@ static int live_resize_await_memory(const struct live_resize *resize,
     json_auto_t *balloon = NULL;
     struct retry retry = resize->retry;
     const bool unplugs = memory->target && memory->target < memory->previous;
-    // Growth returns the balloon's memory even if the rest is deferred. For an unplug, the machine
-    // has already done so.
-    const bool deflates = !unplugs && !resize->needs_balloon &&
-                          (memory->target || memory->wanted >= memory->previous);
+    // Growth returns the balloon's memory even if the rest is deferred, except in a paused machine.
+    // For an unplug, the machine has already done so.
+    const bool deflates = !unplugs && !resize->needs_balloon && memory->deferred.code != EAGAIN &&
+                          (memory->wanted >= memory->previous || !memory->deferred.code);
     if ((resize->has_balloon && deflates && live_resize_set_balloon(machine, UINT64_MAX, err)) ||
         live_resize_await(resize, machine, memory, actual, err))
         return -err->code;
-    if (!resize->has_balloon || (memory->target && *actual != memory->target))
+    if (!resize->has_balloon)
         return 0;
     // A deferred shrink leaves the balloon alone, unless it's only waiting for the driver to load.
-    if (memory->deferred.code && memory->deferred.code != ENODEV)
-        return 0;
-    int r = resize->needs_balloon ? live_resize_set_balloon(machine, memory->wanted, err) : 0;
-    while (!r && !memory->deferred.code &&
-           !(r = live_resize_ask(machine, "balloon", &balloon, err))) {
+    const bool inflates = resize->needs_balloon && (!memory->target || *actual == memory->target) &&
+                          (!memory->deferred.code || memory->deferred.code == ENODEV);
+    int r = inflates ? live_resize_set_balloon(machine, memory->wanted, err) : 0;
+    while (!r && !(r = live_resize_ask(machine, "balloon", &balloon, err))) {
         *actual = json_field_number(balloon, "current_bytes");
-        if (*actual == memory->wanted || !retry_pause(&retry))
+        if (*actual == memory->wanted || memory->deferred.code || !retry_pause(&retry))
             break;
     }
     return r;
@@ -427,8 +423,8 @@ static json_t *live_resize_confirm(struct live_resize *resize, const struct size
     if (missing > 0)
         actual -= (uint64_t)missing;
     return json_pack("{s:I, s:I, s:I, s:b, s:s*, s:o*}", "wanted", (json_int_t)change->wanted,
-                     "previous", (json_int_t)change->previous, "actual", (json_int_t)actual,
-                     "reached", actual == change->wanted, "deferred",
+                     "previous", (json_int_t)(change->previous - change->ballooned), "actual",
+                     (json_int_t)actual, "reached", actual == change->wanted, "deferred",
                      change->deferred.code ? change->deferred.message : NULL, "unconfirmed",
                      missing < 0 && actual > change->previous ? json_true() : NULL);
 }

@@ -16,8 +16,9 @@ struct size_change {
     // Set by the caller; 0 means unchanged. The plan may round memory up. Save the rounded size,
     // because a machine that restarts with less memory can't restore its own snapshots.
     uint64_t wanted;
-    uint64_t previous; // the actual size before the change
-    bool is_shrinking; // an earlier request for a smaller size hasn't finished
+    uint64_t previous;  // the actual size before the change
+    uint64_t ballooned; // how much of that was in the balloon
+    uint64_t requested; // differs from `previous` if an earlier request hasn't finished
     // The size to request, or 0 if there's nothing to plug or unplug. Memory is rounded up to the
     // boot size plus whole blocks, and the balloon covers anything below the boot size.
     uint64_t target;
@@ -47,9 +48,9 @@ struct live_resize {
 // those that 0.4.0 started.
 int live_resize_plan(struct live_resize *resize, struct control_client *machine, struct error *err);
 
-// If growth was deferred, requests the current size instead, so that the guest doesn't finish an
-// earlier shrink after the user has asked for more. Only does so once.
-void live_resize_withdraw_shrink(struct size_change *change);
+// If the change was deferred, requests the current size instead of an unfinished request that leads
+// away from the wanted size or beyond it. Only does so once.
+void live_resize_withdraw(struct size_change *change);
 
 // Starts the timeout. If the plan adds memory, also has the guest agent decide how to bring it
 // online. Call this before the request, or a nearly full guest would have to kill processes.

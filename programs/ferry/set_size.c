@@ -64,7 +64,7 @@ int set_size_apply(struct control_client *machine, struct live_resize *resize, j
         live_resize_request(machine, resize->cpus.target, memory->target, ACCESS_TIMEOUT_MS, err)) {
         if (err->code == ENOMEM && memory->target) {
             live_resize_defer(memory, err->message);
-            live_resize_withdraw_shrink(memory);
+            live_resize_withdraw(memory);
         } else if (!error_is(err, "wrong-state")) {
             return -err->code;
         } else if (!retry_pause(&retry)) {

@@ -89,6 +89,11 @@ says "ferry info shows its actual size" 0 "*Memory: *32 MiB?Maximum:*Requested: 
 check "in JSON, too" info slow '[.memory, .balloon.current_bytes] | all(. == 32 * 1048576)'
 says "as does ferry ps" 0 33554432 eval 'ferry ps --format json | jq ".[] | select(.name == \"slow\") | .memory"'
 says "and ferry stats" 0 "*memory *32 MiB, *32 MiB assigned*" ferry stats slow
+says "a shrink is deferred" 0 "*next start*only has 2 MiB available*" ferry set slow --memory 20M
+check "but withdraws the growth" info slow '.size.memory.requested == 32 * 1048576'
+ferry set slow --memory 288M --timeout 10ms >/dev/null 2>&1
+ferry pause slow >/dev/null
+check "so does the previous size while the machine is paused" eval 'ferry set slow --memory 32M && info slow ".size.memory.requested == 32 * 1048576"'
 ferry kill slow >/dev/null
 
 require "a guest has 16 MiB to spare" run busy "balloon size=16M available=1" --balloon --memory 64M
@@ -96,6 +101,8 @@ await info busy .balloon.statistics.available_bytes
 says "so it isn't asked for more" 0 "*next start*only has 16 MiB available*" ferry set busy --memory 40M
 check "not even in part" info busy '.balloon.target_bytes == 64 * 1048576'
 says "it can give up less" 0 "*effective now" ferry set busy --memory 52M
+says "a deferred change reports the ballooned size" 0 "52 null" \
+    eval 'ferry set busy --memory 20M --format json 2>/dev/null | jq -r ".[0] | \"\(.actual / 1048576) \(.reduced_to)\""'
 says "and then the rest" 0 "*effective now" ferry set busy --memory 48M
 ferry balloon busy 32M >/dev/null
 says "an excessive request can be relaxed" 1 "*40 MiB: saved, but still in progress*" ferry set busy --memory 40M --timeout 10ms
@@ -107,8 +114,10 @@ require "a guest never deflates its balloon" eval 'run stuck "balloon size=16M k
 says "so returning to the boot size falls short" 1 "*still in progress*requested 64 MiB, but the guest has 56 MiB*" \
     ferry set stuck --memory 64M --timeout 10ms
 says "as ferry info shows" 0 "*Balloon: *guest has 56 MiB (target: 64 MiB)*" ferry info stuck
+ferry set stuck --memory 56M >/dev/null
 ferry pause stuck >/dev/null
 says "or is deferred while the machine is paused" 0 "*next start*paused" ferry set stuck --memory 64M --timeout 10ms
+check "so the balloon won't deflate when it resumes" info stuck '.balloon.target_bytes == 56 * 1048576'
 require "a guest stops sending statistics" run mute "balloon size=16M available=1 mute=1" --balloon --memory 64M
 await info mute .balloon.statistics.available_bytes
 says "so a shrink is deferred" 0 "*next start*didn't report its available memory*" ferry set mute --memory 56M
