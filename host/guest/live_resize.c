@@ -155,12 +155,12 @@ static int live_resize_check_available(struct live_resize *resize, struct contro
     const uint64_t available = json_field_number(statistics, "available_bytes");
     // An unfinished shrink may have made progress since `memory->previous` was read.
     const uint64_t current = json_field_number(*balloon, "current_bytes");
-    // Without an agent, added memory may be offline. The guest's total omits that memory, but also
-    // what the kernel reserved at boot, so allow for a generous reservation.
+    // Without an agent, the blocks that would be unplugged may be offline.
     const uint64_t total = json_field_number(statistics, "total_bytes");
+    const uint64_t most = MAX(memory->target, live_resize_online_at_most(total));
     const uint64_t online = resize->has_agent || !total || !memory->target
                                 ? current
-                                : MIN(current, MAX(memory->target, total + total / 4));
+                                : MIN(current, most - (most - memory->target) % MEMORY_BLOCK_SIZE);
     // Unplugging memory also frees the kernel's metadata for it.
     const uint64_t metadata =
         memory->target && memory->target < current ? (current - memory->target) / 64 : 0;
@@ -185,6 +185,7 @@ void live_resize_withdraw(struct size_change *change)
 
 static void live_resize_observe(struct size_change *change, const json_t *status, uint64_t size)
 {
+    change->boot = json_field_number(status, "boot") ?: size;
     change->previous = json_field_number(status, "actual") ?: size;
     change->requested = json_field_number(status, "requested") ?: size;
 }
@@ -426,7 +427,8 @@ static json_t *live_resize_confirm(struct live_resize *resize, const struct size
                      "previous", (json_int_t)(change->previous - change->ballooned), "actual",
                      (json_int_t)actual, "reached", actual == change->wanted, "deferred",
                      change->deferred.code ? change->deferred.message : NULL, "unconfirmed",
-                     missing < 0 && actual > change->previous ? json_true() : NULL);
+                     missing < 0 && actual > MIN(change->boot, change->previous) ? json_true()
+                                                                                 : NULL);
 }
 
 int live_resize_finish(struct live_resize *resize, struct control_client *machine, json_t **outcome,

@@ -16,6 +16,7 @@ struct size_change {
     // Set by the caller; 0 means unchanged. The plan may round memory up. Save the rounded size,
     // because a machine that restarts with less memory can't restore its own snapshots.
     uint64_t wanted;
+    uint64_t boot;      // the size that the machine started with
     uint64_t previous;  // the actual size before the change
     uint64_t ballooned; // how much of that was in the balloon
     uint64_t requested; // differs from `previous` if an earlier request hasn't finished
@@ -69,14 +70,21 @@ int live_resize_request(struct control_client *machine, uint64_t cpus, uint64_t 
 //   CHANGE = {"wanted": N, "previous": N, "actual": N, "reached": BOOL, "deferred"?: REASON,
 //             "unconfirmed"?: true, "ballooned"?: true}
 //
-// Growth is "unconfirmed" if no guest agent reported how much of it is online. Memory is
-// "ballooned" if the wanted size is below the boot size.
+// Growth is "unconfirmed" if no guest agent reported how much of it is online, even if the request
+// only repeats an earlier one. Memory is "ballooned" if the wanted size is below the boot size.
 int live_resize_finish(struct live_resize *resize, struct control_client *machine, json_t **outcome,
                        struct error *err);
 
 // Returns how many bytes of memory the guest has online, according to its balloon driver, or 0 if
 // it doesn't report that within a few seconds.
 uint64_t live_resize_read_guest_memory(struct control_client *machine);
+
+// A guest's total omits offline memory, but also what its kernel reserved at boot. Returns how much
+// may be online, allowing for a generous reservation.
+static inline uint64_t live_resize_online_at_most(uint64_t total)
+{
+    return total + total / 4;
+}
 
 // A shell command that brings all memory online in a Linux guest, now and in the future.
 #define LIVE_RESIZE_ONLINE_MEMORY                                                                  \

@@ -73,6 +73,7 @@ require "a guest has one" eval 'run db memory --max-memory 2G && await info db .
 says "it grows in whole blocks" 0 "db: memory 200 MiB: effective now?db: *rounded up to 288 MiB*" ferry set db --memory 200M
 check "before the command exits" info db '.size.memory.actual == 288 * 1048576'
 check "the rounded size is saved" info db '.pending == []'
+says "a repeat still can't confirm that the memory is online" 0 "*effective now*in the guest: *memory*/online" ferry set db --memory 288M
 says "exceeding the maximum, which was rounded up, is deferred" 0 "*next start*maximum of 2.0 GiB*" ferry set db --memory 3G
 says "going below the boot size needs a balloon" 0 "*next start*reduced to 32 MiB*no balloon driver*32 MiB" ferry set db --memory 24M
 check "but the added memory is unplugged" info db '.memory == 32 * 1048576'
@@ -95,6 +96,10 @@ ferry set slow --memory 288M --timeout 10ms >/dev/null 2>&1
 ferry pause slow >/dev/null
 check "so does the previous size while the machine is paused" eval 'ferry set slow --memory 32M && info slow ".size.memory.requested == 32 * 1048576"'
 ferry kill slow >/dev/null
+require "a busy guest leaves added memory offline" eval 'run offline "memory offline=1 total=32M used=30M" --balloon --max-memory 1G &&
+    await info offline .balloon.driver && ferry set offline --memory 288M'
+says "so it can return that memory" 0 "*32 MiB: effective now" ferry set offline --memory 32M
+ferry kill offline >/dev/null
 
 require "a guest has 16 MiB to spare" run busy "balloon size=16M available=1" --balloon --memory 64M
 await info busy .balloon.statistics.available_bytes

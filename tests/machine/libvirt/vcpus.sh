@@ -35,9 +35,18 @@ check "which can be repeated without a balloon" virsh setmem ram 32M --live
 says "a size whose unit was forgotten is rejected" 1 "*at least 16 MiB*in KiB*" virsh setmem ram 2048 --live --config
 
 starts_small() { # NAME GUEST-OPTIONS
-    virsh "define $(domain_xml "$1" "memory total=32M $2" "<memballoon model='virtio'/>"); setmaxmem $1 288M --config;
+    virsh "define $(domain_xml "$1" "memory total=32M $2" "<memballoon model='virtio'/>"); setmaxmem $1 1G --config;
         setmem $1 32M --config; start $1" && await has_printed "$1" blocks=0
 }
+require "a guest without an agent brings memory online itself" starts_small online
+check "so it grows, repeatedly" virsh "setmem online 160M --live; setmem online 288M --live"
+check "and its current size is accepted" virsh setmem online 288M --live
+require "another guest leaves memory offline" starts_small offline offline=1
+says "so growth fails" 1 "*left it offline*auto_online_blocks*" virsh setmem offline 288M --live --config
+check "without changing either size" eval 'described offline ".memory == 33554432" && ferry inspect --next offline | jq -e ".memory == 33554432"'
+says "and so does a repeat" 1 "*left it offline*" virsh setmem offline 288M --live
+ferry set offline --memory 288M >/dev/null 2>&1
+says "it also fails if the memory is already plugged" 1 "*left it offline*" virsh setmem offline 288M --live
 require "a guest doesn't finish growing" eval 'starts_small slow stall=1 && not ferry set slow --memory 288M --timeout 10ms'
 says "so dominfo shows its actual size" 0 "*Used memory: *32768 KiB*" virsh dominfo slow
 require "neither does a guest without a balloon" eval 'run bare "memory stall=1" --max-memory 1G &&
