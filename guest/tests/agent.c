@@ -1,7 +1,8 @@
 // agent: opens the port of the guest agent (virtio 1.2, 5.3, with several ports), and connects it
 // to the serial port. So a program at the other end of the machine's console can be the agent.
 // program: the same for ferry-guest, in a machine without the other port, by the faster virtio
-// console.
+// console. With memory=1, it opens the port and then runs the "memory" test instead, like a guest
+// whose agent hangs.
 // system: stands in for an operating system. It does what "program" does if the machine has that
 // port, obeys the power button, and ejects the devices that the host asks for. With login=1,
 // it prints a login prompt.
@@ -168,6 +169,8 @@ static void relay(void)
 bool test_program(void)
 {
     cpu_start_all();
+    if (option_number("memory", 0))
+        return open_port() && test_memory();
     if (!virtio_console_take_output() || !open_port())
         return false;
     for (;;)

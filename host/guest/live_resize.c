@@ -289,7 +289,6 @@ void live_resize_begin(struct live_resize *resize)
 {
     resize->retry = retry_begin(resize->timeout_ns / NSEC_PER_MSEC, FIRST_PAUSE_MS);
     resize->retry.longest_pause_ns = LONGEST_PAUSE_MS * NSEC_PER_MSEC;
-    // A hung agent must leave the guest's kernel enough time to plug the memory.
     const uint64_t share_ns = MIN(resize->timeout_ns / 2, ACCESS_TIMEOUT_MS * NSEC_PER_MSEC);
     if (resize->memory.target > resize->memory.previous)
         live_resize_bring_online(resize, "memory", 0, clock_monotonic_ns() + share_ns);
@@ -435,6 +434,9 @@ int live_resize_finish(struct live_resize *resize, struct control_client *machin
                        struct error *err)
 {
     uint64_t cpus = 0, memory = 0;
+    // The guest gets half of the timeout even if its agent, or a cluster's, was slow to respond.
+    resize->retry.deadline_ns =
+        MAX(resize->retry.deadline_ns, clock_monotonic_ns() + resize->timeout_ns / 2);
     if (live_resize_await_memory(resize, machine, &memory, err) ||
         live_resize_await(resize, machine, &resize->cpus, &cpus, err))
         return -err->code;

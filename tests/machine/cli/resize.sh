@@ -157,4 +157,7 @@ require "a guest's agent responds" eval 'ferry run $command_image --name hung --
 kill -STOP $agent_relay
 says "once it hangs, the timeout still applies" 0 "*2 CPUs: effective now*agent isn't available*" timeout 9 ferry set hung --cpus 2 --timeout 100ms
 kill -CONT $agent_relay
+require "another guest's agent never responds" eval 'ferry run $command_image --append "test=program memory=1" \
+    --name absent --detach --no-wait && await info absent .size.memory.driver'
+says "waiting for it doesn't use up the guest's time" 0 "*160 MiB: effective now*" ferry set absent --memory 160M --timeout 900ms
 finish
