@@ -266,8 +266,8 @@ void api_operation_note(struct api_call *call, const struct machine_entry *entry
 int api_operation_add(struct api_call *call, struct change *change);
 // Called after the change is committed. Adds the operation's ID to the result.
 void api_operation_end(struct api_call *call);
-// Replaces a finished operation's stored result with call->result. If that fails, a retry still
-// receives the earlier result.
+// Replaces a finished operation's stored outcome with call->result and call->err. If that fails, a
+// retry still receives the earlier outcome.
 void api_operation_update(struct api_call *call);
 // Records the operation of a method that doesn't use api_change().
 int api_operation_record(struct api_call *call);

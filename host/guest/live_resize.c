@@ -359,7 +359,7 @@ static int live_resize_await(const struct live_resize *resize, struct control_cl
     json_auto_t *status = NULL;
     struct retry retry = resize->retry;
     const char *resource = change == &resize->memory ? "memory" : "cpus";
-    bool was_requested = resize->dir; // a cluster's agent may not have sent the request yet
+    bool was_requested = !resize->is_unsent;
     *actual = change->previous;
     while (change->target) {
         if (live_resize_ask(machine, "resize", &status, err))

@@ -40,6 +40,7 @@ struct live_resize {
     struct size_change cpus, memory;
     struct retry retry; // each wait uses a copy, so that they all share one deadline
     bool has_agent; // cleared if the guest agent doesn't respond, so that it's only awaited once
+    bool is_unsent; // a cluster's agent hasn't sent the request yet
     bool has_balloon;
     bool needs_balloon; // memory.wanted is below the boot size
 };

@@ -68,14 +68,26 @@ says "the tenant is told how to clone it" 1 "*--disks-only*" as ada clone web/la
 check "it's restored once the machine has grown" eval 'quiet as ada set web --cpus 3 && quiet on 1 restore acme/web large --yes'
 await press acme/web k
 is_shrinking() { on 1 info acme/web | grep "Requested: 1 CPU"; }
-# The pause lets the waiting command see its own request first.
-withdraw_later() { await is_shrinking >/dev/null && sleep 3 && quiet on 1 set acme/web --cpus 3; }
+withdraw_later() { await is_shrinking >/dev/null && quiet on 1 set acme/web --cpus 3; }
 withdraw_later &
 says "a superseded resize fails, but the disk still grows" 1 "*disk0 size 2 MiB*another request changed*" \
     on 1 set acme/web --cpus 1 --disk-size 2M --timeout 60s
 wait $!
 has_settled() { machine_runs_with acme/web '.description.cpus == 3' && on 1 info acme/web >"$work/info" && ! grep "Requested:" "$work/info"; }
 check "the previous size withdraws a shrink" has_settled
+shrink_once() { on 1 cluster api vm.set name=acme/web "revision=$revision" 'next={"cpus":1}' live=true request=order-6; }
+revision=$(machine_field acme/web revision)
+# This time, don't wait for the request to reach the machine.
+withdraw_early() {
+    await machine_runs_with acme/web '.next.cpus == 1' >/dev/null || return
+    shrink_once >"$work/early" 2>&1
+    quiet on 1 set acme/web --cpus 3
+}
+withdraw_early &
+says "a request with an ID is superseded" 1 "*another request changed*" shrink_once
+wait $!
+says "a retry during its wait didn't succeed" 0 "*hasn't confirmed*" cat "$work/early"
+says "and a later one receives its error" 1 "*another request changed*" shrink_once
 quiet on 1 set acme/web --cpus 1 --timeout 100ms 2>/dev/null
 require "another shrink is unfinished" await is_shrinking
 quiet on 1 set acme/web --host h1

@@ -6,6 +6,7 @@
 
 #include "base/clock.h"
 #include "base/json_fields.h"
+#include "base/text/message.h"
 #include "cluster/api/tenant_view.h"
 #include "cluster/manager/operations.h"
 
@@ -97,16 +98,19 @@ int api_operation_find(struct api_call *call)
     const struct operation_record *operation = &record.value.operation;
     if (r || !operation->mod)
         return r;
-    if (api_operations_is_same(call, operation)) {
-        json_decref(call->result);
-        call->result = api_operation_decode_result(call, operation->result);
-        api_operation_end(call);
-        r = 1;
-    } else {
+    if (!api_operations_is_same(call, operation)) {
         r = error_refuse(
             &call->err, "exists", EEXIST,
             "request ID '%s' was already used for a different request (%s on '%s'). Use a new ID",
             call->id, operation->method, operation->name);
+    } else if (operation->reason[0] && !call->method->operation && !call->resize) {
+        // This is a retry of a resize that failed, was interrupted or is still waiting.
+        r = error_refuse(&call->err, "unconfirmed", EIO, "%s", operation->reason);
+    } else {
+        json_decref(call->result);
+        call->result = api_operation_decode_result(call, operation->result);
+        api_operation_end(call);
+        r = 1;
     }
     record_free(RECORD_OPERATION, &record.value);
     return r;
@@ -172,6 +176,8 @@ void api_operation_update(struct api_call *call)
         return;
     free(call->operation.result);
     call->operation.result = api_operation_encode_result(call->result);
+    call->operation.state = call->err.code ? OPERATION_FAILED : OPERATION_DONE;
+    message_format(call->operation.reason, sizeof(call->operation.reason), "%s", call->err.message);
     change_clear(&change);
     change_put(&change, RECORD_OPERATION, key_of(call, call->id, key))->operation = call->operation;
     record_client_commit(&call->records, &change, &revision, &(struct error){0});

@@ -58,6 +58,7 @@ int api_resize_plan(struct api_call *call, struct api_resize *resize)
     }
     live_resize_begin(plan);
     call->resize = resize;
+    strcpy(call->operation.reason, "the new size was saved, but the machine hasn't confirmed it");
     call->err = (struct error){0};
     return 0;
 }
@@ -134,13 +135,16 @@ int api_resize_reserve(struct api_call *call, const struct machine_entry *entry,
     return 0;
 }
 
-// Whether the agent has yet to handle a change. `target` is what the record now asks for, and
-// `status` is the process's report.
-static bool api_resize_is_unsent(struct size_change *change, uint64_t target, const json_t *status)
+// Whether the agent has yet to handle a change. `target` is what the record now asks for, `saved`
+// is its size for the next start, or 0, and `status` is the process's report.
+static bool api_resize_is_unsent(struct size_change *change, uint64_t target, uint64_t saved,
+                                 const json_t *status)
 {
-    if (change->target && change->target != target)
-        live_resize_defer(change,
-                          "the host couldn't provide this size, or another request changed it");
+    if (change->target && change->target != target) {
+        if (saved != change->wanted)
+            return false; // another request replaced it, which live_resize_finish() reports
+        live_resize_defer(change, "the host couldn't provide this size");
+    }
     return change->target && change->target != json_field_number(status, "requested");
 }
 
@@ -165,11 +169,14 @@ static void api_resize_await_agent(struct api_call *call)
         const struct machine_record *record = &entry->machine;
         const json_t *cpus = json_object_get(status, "cpus");
         const json_t *memory = json_object_get(status, "memory");
-        is_behind = api_resize_is_unsent(&plan->cpus, resize_target_cpus(record), cpus) ||
-                    api_resize_is_unsent(&plan->memory, resize_target_memory(record), memory) ||
+        is_behind = api_resize_is_unsent(&plan->cpus, resize_target_cpus(record), record->next_cpus,
+                                         cpus) ||
+                    api_resize_is_unsent(&plan->memory, resize_target_memory(record),
+                                         record->next_memory, memory) ||
                     api_resize_is_unreleased(record->shrink_cpus, cpus) ||
                     api_resize_is_unreleased(record->shrink_memory, memory);
     }
+    plan->is_unsent = is_behind;
     call->err = (struct error){0};
 }
 

@@ -476,14 +476,14 @@ int api_vm_set(struct api_call *call)
         r = api_resize_plan(call, &resize);
     if (!r)
         r = api_set_commit(call, api_set_fill_set);
-    if (!r && call->resize)
-        r = api_resize_await(call);
-    control_client_close(resize.machine);
-    call->resize = NULL;
     if (!r && config_members_in(json_object_get(call->params, "next")) & CONFIG_DISKS)
         api_set_await_deadline(call);
-    if (!r && json_object_get(call->result, "resize"))
+    if (!r && call->resize) {
+        r = api_resize_await(call);
         api_operation_update(call);
+    }
+    control_client_close(resize.machine);
+    call->resize = NULL;
     return r;
 }
 
