@@ -410,8 +410,6 @@ static enum agent_action commit_ran(struct step *s)
 {
     struct owner_record *owner = agent_change_owner(s);
     const struct machine_record *old = &s->entry->machine;
-    if (owner->ran && !owner->disks.is_forced)
-        owner->disks.changes += !recorded_disks_equal(&owner->disks.list, &s->local->identities);
     owner->ran = true;
     owner->restored = false;
     owner->failed_hosts[0] = 0;
@@ -818,7 +816,7 @@ enum agent_action agent_machine_step(const struct agent_self *self, const struct
         machine->failed_starts = 0;
     }
     if (entry && agent_runs_elsewhere(self, &entry->owner))
-        machine->failures = machine->failed_starts = 0; // they mustn't count against its return
+        machine->failures = machine->failed_starts = 0; // they must not affect a later start here
     // Someone who changes or starts a failing machine may have fixed the cause, so retry now.
     if (entry && machine->record_mod && machine->record_mod != entry->machine.mod)
         machine->not_before = 0;

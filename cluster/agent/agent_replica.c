@@ -179,7 +179,6 @@ void agent_take_over_replica(const struct step *s, struct owner_record *owner)
     const bool is_exact = replica_is_exact(&s->owner->replica) && !s->local->replica.is_modified;
     // The old disks may have later writes, so the replica starts a new branch.
     owner->disks.is_forced |= !is_exact;
-    owner->disks.changes += !is_exact;
     owner->replica.failover = (struct replica_failover){
         .epoch = owner->epoch,
         .time_ms = s->local->replica.promoted_ms,

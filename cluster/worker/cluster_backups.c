@@ -130,7 +130,7 @@ static int backup_worker_read_machine(struct backup_worker *worker, const json_t
         .extra = json_object_get(worker->request, "extra"),
         .reads_all = json_is_true(json_object_get(options, "read_all")),
         .is_declared_real = json_is_true(json_object_get(options, "is_declared_real")),
-        .disk_changes = json_field_number(worker->request, "disk_changes"),
+        .forced_epoch = json_object_get(worker->request, "forced_epoch"),
         .slows_guest = json_is_true(json_object_get(options, "slow_guest")),
         .buffer_size = json_field_number(options, "buffer"),
         .freeze = &op->freeze,

@@ -39,7 +39,7 @@ struct backup_request {
     const json_t *extra;           // is stored for the caller; may be NULL
     bool reads_all;                // ignore the map of changes
     bool is_declared_real;         // a person says so, although the copy seems stale
-    uint64_t disk_changes;         // `changes` in a cluster's struct disk_record, or 0
+    json_t *forced_epoch;          // as in struct disk_record; NULL outside a cluster
     bool slows_guest;              // instead of failing if the last changes don't fit
     uint64_t buffer_size;          // bytes for the last changes; 0: the default
     struct machine_freeze *freeze; // for the moment of the backup; may be NULL

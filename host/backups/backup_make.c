@@ -50,9 +50,10 @@ struct making {
 static int making_find_line(struct making *m, const json_t *newest, struct error *err)
 {
     const struct machine_config *config = m->config;
-    // If the cluster itself began a new branch, the disks are current although they've diverged.
+    // A cluster only runs stale disks after a forced start. Otherwise, a new branch comes from a
+    // failover or from reattaching a disk.
     const bool may_diverge =
-        m->request->disk_changes > json_field_number(m->last.record, "disk_changes");
+        json_equal(m->request->forced_epoch, json_object_get(m->last.record, "forced_epoch"));
     const struct backup_head head = {
         newest, may_diverge ? NULL : json_object_get(m->last.record, "description")};
     struct error why = {0};
@@ -328,8 +329,7 @@ static int making_store_record(struct making *m, struct error *err)
         json_pack("{s:i, s:I, s:o, s:O, s:{}, s:O*}", "version", BACKUP_RECORD_VERSION, "number",
                   (json_int_t)m->number, "description", making_describe(config), "omitted",
                   m->omitted, "points", "extra", m->request->extra);
-    if (m->request->disk_changes)
-        json_field_set_number(record, "disk_changes", m->request->disk_changes);
+    json_object_set(record, "forced_epoch", m->request->forced_epoch);
     if (!home->config) {
         json_t *machines = backup_host_list_machines(home->runtime_dir);
         backup_host_note_machine(machines, m->request->name, config); // it may not be saved

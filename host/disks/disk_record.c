@@ -61,8 +61,8 @@ json_t *disk_record_to_json(const struct disk_record *record)
                      record->is_forced, "list", list, "last_host",
                      record->last_host[0] ? record->last_host : NULL, "proofs",
                      record->proofs[0] ? record->proofs : NULL, "protection",
-                     record->protection ? json_integer(record->protection) : NULL, "changes",
-                     record->changes ? json_integer((json_int_t)record->changes) : NULL);
+                     record->protection ? json_integer(record->protection) : NULL, "forced_epoch",
+                     record->forced_epoch ? json_integer((json_int_t)record->forced_epoch) : NULL);
 }
 
 void disk_record_from_json(struct disk_record *record, const json_t *object)
@@ -73,7 +73,7 @@ void disk_record_from_json(struct disk_record *record, const json_t *object)
     for (unsigned i = 0; i < DISK_RECORD_RESTORES_LIMIT; i++)
         record->known_until[i] = (uint64_t)json_integer_value(json_array_get(known, i));
     record->protection = (uint32_t)json_field_number(object, "protection");
-    record->changes = json_field_number(object, "changes");
+    record->forced_epoch = json_field_number(object, "forced_epoch");
     record->is_forced = json_is_true(json_object_get(object, "forced"));
     snprintf(record->last_host, sizeof(record->last_host), "%s",
              json_field_text(object, "last_host"));

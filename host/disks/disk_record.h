@@ -37,11 +37,9 @@ struct disk_record {
     // After repeated restores, parts of the forgotten range are known. Each entry is an epoch up to
     // which the history of that epoch's generation is known. Newest first; 0: unused.
     uint64_t known_until[DISK_RECORD_RESTORES_LIMIT];
-    bool is_forced; // an operator has told the next start to use the disks that it finds
+    bool is_forced;        // an operator has told the next start to use the disks that it finds
+    uint64_t forced_epoch; // the owner's epoch at the last such request, or 0
     struct recorded_disks list;
-    // Counts the changes to `list` that the cluster made itself, in a failover or to attach a disk.
-    // Unlike a forced start, these can begin a new branch without making the disks stale.
-    uint64_t changes;
     // The host on which the guest last ran, and that host's proofs for the shared disks, separated
     // by spaces. Both can be "" in records from older versions.
     char last_host[NAME_LIMIT + 1];

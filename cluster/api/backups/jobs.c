@@ -224,8 +224,8 @@ static int backup_job_start_machine(struct api_call *call, const struct machine_
     record_name_of(entry->machine.tenant, entry->machine.name, name);
     return backup_job_start(call, entry->uuid, repository,
                             json_pack("{s:O, s:s, s:O, s:O, s:I, s:O*}", "machine", machine, "name",
-                                      name, "options", options, "extra", extra, "disk_changes",
-                                      (json_int_t)entry->owner.disks.changes, "time_ms",
+                                      name, "options", options, "extra", extra, "forced_epoch",
+                                      (json_int_t)entry->owner.disks.forced_epoch, "time_ms",
                                       json_object_get(options, "time_ms")),
                             -1);
 }

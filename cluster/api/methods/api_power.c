@@ -36,6 +36,8 @@ static void api_power_request_start(const struct machine_entry *entry, bool forc
     struct owner_record owner = entry->owner;
     if (entry->machine.desired == DESIRED_STOPPED)
         owner.disks.is_forced = force;
+    if (force && owner.disks.is_forced)
+        owner.disks.forced_epoch = owner.epoch;
     const bool applies = owner.stage == OWNER_NONE && machine->next && !machine->restore[0];
     if (applies)
         machine_record_apply_next(machine, &owner);
