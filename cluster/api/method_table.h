@@ -408,8 +408,8 @@ const struct api_method_entry api_methods[] = {
             USE_SPARE),
      RESULT({"running", API_BOOLEAN, "the machine has a host"},
             {"resize", API_OBJECT,
-             "with `live`, if the machine has a host: the [outcome](cluster.md#live-resizing). A "
-             "retry only includes it once the first request has succeeded",
+             "with `live`, if the machine has a host: the [outcome](cluster.md#live-resizing). "
+             "Until the first request has succeeded, a retry fails with `unconfirmed`",
              OPTIONAL},
             LACKS_FAILOVER)},
     {"vm.rules", METHOD(api_vm_rules), API_OPERATOR, .slow = true, .verb = "PATCH",

@@ -221,7 +221,8 @@ int live_resize_plan(struct live_resize *resize, struct control_client *machine,
         live_resize_plan_cpus(&resize->cpus, resize->name, &now->boot_size, status);
     if (resize->memory.wanted)
         live_resize_plan_memory(resize, now, status, balloon);
-    if (strcmp(json_field_text(summary, "state"), "paused") == 0) {
+    resize->is_paused = strcmp(json_field_text(summary, "state"), "paused") == 0;
+    if (resize->is_paused) {
         live_resize_defer_paused(&resize->cpus);
         live_resize_defer_paused(&resize->memory);
     } else if (balloon && live_resize_takes_more(&resize->memory, balloon) &&
@@ -386,11 +387,9 @@ static int live_resize_await_memory(const struct live_resize *resize,
     const struct size_change *memory = &resize->memory;
     json_auto_t *balloon = NULL;
     struct retry retry = resize->retry;
-    const bool unplugs = memory->target && memory->target < memory->previous;
     // Growth returns the balloon's memory even if the rest is deferred, except in a paused machine.
     // For an unplug, the machine has already done so.
-    const bool deflates = !unplugs && !resize->needs_balloon && memory->deferred.code != EAGAIN &&
-                          (memory->wanted >= memory->previous || !memory->deferred.code);
+    const bool deflates = memory->wanted >= memory->previous && !resize->is_paused;
     if ((resize->has_balloon && deflates && live_resize_set_balloon(machine, UINT64_MAX, err)) ||
         live_resize_await(resize, machine, memory, actual, err))
         return -err->code;

@@ -41,7 +41,7 @@ struct live_resize {
     struct retry retry; // each wait uses a copy, so that they all share one deadline
     bool has_agent; // cleared if the guest agent doesn't respond, so that it's only awaited once
     bool is_unsent; // a cluster's agent hasn't sent the request yet
-    bool has_balloon;
+    bool is_paused, has_balloon;
     bool needs_balloon; // memory.wanted is below the boot size
 };
 
@@ -50,8 +50,8 @@ struct live_resize {
 // those that 0.4.0 started.
 int live_resize_plan(struct live_resize *resize, struct control_client *machine, struct error *err);
 
-// If the change was deferred, requests the current size instead of an unfinished request that leads
-// away from the wanted size or beyond it. Only does so once.
+// If the change was deferred, cancels an unfinished request whose target isn't between the current
+// and wanted sizes. Calling it again has no effect.
 void live_resize_withdraw(struct size_change *change);
 
 // Starts the timeout. If the plan adds memory, also has the guest agent decide how to bring it

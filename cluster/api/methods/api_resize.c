@@ -127,7 +127,8 @@ int api_resize_reserve(struct api_call *call, const struct machine_entry *entry,
         change_compare(change, RECORD_HOST, host->name, host->host.mod);
         change_put(change, RECORD_HOST, host->name)->host = host->host;
     }
-    // Growth that has to wait still withdraws an unfinished shrink.
+    // Deferred growth still withdraws an unfinished shrink. The plan can't do that, because the
+    // machine may be unreachable, or may not have received the shrink yet.
     const uint32_t cpus = plan->cpus.wanted > after->cpus ? after->cpus : resize_target_cpus(after);
     const uint64_t memory =
         plan->memory.wanted > after->memory ? after->memory : resize_target_memory(after);

@@ -313,13 +313,17 @@ static int change_await_online(struct libvirt_call *call, struct domain *domain,
     const struct size_change growth = resize->memory;
     struct retry retry = retry_begin(ACCESS_TIMEOUT_MS, 100);
     json_auto_t *outcome = NULL;
+    uint64_t latest = before;
     do {
         // Growth can be measured to the nearest block, but a repeated size can only be estimated.
         const uint64_t total = live_resize_read_guest_memory(domain->client);
+        if (total >= latest + MEMORY_BLOCK_SIZE / 2) // the guest is still bringing memory online
+            retry = retry_begin(ACCESS_TIMEOUT_MS, 100);
+        latest = MAX(latest, total);
         const uint64_t online = growth.target > growth.previous
                                     ? growth.previous + total - before + MEMORY_BLOCK_SIZE / 2
                                     : live_resize_online_at_most(total);
-        if (online >= growth.target)
+        if (!total || online >= growth.target) // without statistics, the memory may be in use
             return 0;
     } while (retry_pause(&retry));
     resize->memory = (struct size_change){

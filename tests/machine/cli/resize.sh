@@ -123,6 +123,8 @@ ferry set stuck --memory 56M >/dev/null
 ferry pause stuck >/dev/null
 says "or is deferred while the machine is paused" 0 "*next start*paused" ferry set stuck --memory 64M --timeout 10ms
 check "so the balloon won't deflate when it resumes" info stuck '.balloon.target_bytes == 56 * 1048576'
+ferry set stuck --memory 128M >/dev/null 2>&1
+check "nor for growth that was deferred for another reason" info stuck '.balloon.target_bytes == 56 * 1048576'
 require "a guest stops sending statistics" run mute "balloon size=16M available=1 mute=1" --balloon --memory 64M
 await info mute .balloon.statistics.available_bytes
 says "so a shrink is deferred" 0 "*next start*didn't report its available memory*" ferry set mute --memory 56M
