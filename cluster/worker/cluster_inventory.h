@@ -26,7 +26,7 @@ enum file_state { FILE_UNKNOWN, FILE_MISSING, FILE_PRESENT, FILE_CLAIMED, FILE_Q
 //              and "attached" lists the UUIDs of the disks that it ran with and still has
 //   uses       each file that a machine names: "machine", "path" as in the configuration, "file" on
 //              this host, "local", and "pinned" if it's in no pool. Its current disks also have
-//              "number", "writes", "new", "base", and "base_file" on this host
+//              "number", "writes", "new" and "base". "base_file" is an overlay's base on this host
 //   runtime_dir   that of ferryd, for finding the host's own machines; optional
 //
 // Returns 0, or -errno with a message.

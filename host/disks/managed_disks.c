@@ -72,7 +72,7 @@ static int managed_disk_check_binding(const struct disk_config *disk, struct err
     char path[PATH_MAX];
     const int kind = block_overlay_find_kind(disk->path, NULL);
     auto_close int fd = path_open(disk->path, O_PATH | O_CLOEXEC, 0);
-    if (fd < 0 || kind < 0 || (disk->base && kind == BLOCK_OVERLAY_NONE))
+    if (fd < 0 || (disk->base && kind != BLOCK_OVERLAY_NEEDED && kind != BLOCK_OVERLAY_COPY))
         return 0; // opening the disk fails with a better message
     auto_close int map = kind == BLOCK_OVERLAY_NEEDED && !block_overlay_map_path(disk->path, path)
                              ? path_open(path, O_PATH | O_CLOEXEC, 0)
@@ -255,6 +255,9 @@ static int managed_disk_identify(const struct disk_config *disk,
     struct disk_identity identity =
         known ? managed_disk_identity_of(&known->uuid, known->branch)
               : managed_disk_identity_of(&found.label.uuid, found.label.branch);
+    // If a detached disk's file was replaced, a new UUID keeps it from overwriting the replica.
+    if (is_new && managed_disk_check_binding(disk, &(struct error){0}))
+        identity = (struct disk_identity){0};
     return managed_disk_write_label(disk->path, identity, forks, found.label.made_by_ferry, err);
 }
 

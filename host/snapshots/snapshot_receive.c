@@ -241,13 +241,18 @@ static int receive_offer(struct snapshot_receiver *s)
         json_object_size(s->offered) == OFFERS_LIMIT)
         return transfer_refuse(&s->link, "an invalid snapshot");
     // The source may give up its copy, so this host's copy must be intact. In a cluster,
-    // `ferry snapshot rm` would delete the source's good copy. The message omits the cause, because
-    // a cluster's record only has space for the remedy.
-    if (here && snapshot_verify(s->home, here, &(struct error){0}) < 0)
-        return error_set(&s->link.err, EIO, "its old copy of snapshot '%s' is unreadable. Run %s",
-                         here,
-                         s->home->directory ? "`ferry disk rm MACHINE/snapshots --host TARGET`"
-                                            : "`ferry snapshot rm` on that host");
+    // `ferry snapshot rm` would delete the source's good copy, and the record of a failed migration
+    // only has space for the remedy.
+    if (here && snapshot_verify(s->home, here, &s->link.err) < 0)
+        return s->home->directory
+                   ? error_set(&s->link.err, EIO,
+                               "snapshot '%s' is unreadable there. Run `ferry disk rm "
+                               "MACHINE/snapshots --host TARGET`",
+                               here)
+                   : error_prefix(&s->link.err,
+                                  "snapshot '%s' is corrupt on the destination (remove it with "
+                                  "`ferry snapshot rm` on that host)",
+                                  here);
     if ((!here && receive_new(s, offer)) ||
         receive_give_name(s, here ? here : SNAPSHOT_PARTIAL, name))
         return error_prefix(&s->link.err, "cannot receive snapshot '%s'", name);

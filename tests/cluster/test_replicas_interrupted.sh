@@ -61,6 +61,18 @@ rm "$work/ssd1/template.img"
 check "a base that is deleted while in use is reported" await status_warns "'copy'.*deleted or replaced.*--from-replica" 3
 check "and the machine recovers from its replica" eval 'quiet on 3 kill copy && quiet on 3 start copy --from-replica --yes &&
     cmp "$work/ssd1/base.img" "$work/ssd2/copy.img"'
+
+# The replica's host misses the detachment. With "start", it also misses the update that precedes the next start.
+for step in update start; do
+    cp "$work/ssd1/base.img" "$work/ssd2/template.img"
+    require "an overlay is replicated" eval 'quiet on 3 stop copy && quiet on 3 set copy --remove disk2 --disk "ssd:$step.img,base=ssd:template.img" &&
+        quiet on 3 start copy && await replica_is copy current h1 && quiet on 3 stop copy && await replica_is copy exact h1'
+    kill -STOP "$(listener_pid 1)" && rm "$work/ssd2/$step.img.map"
+    quiet on 3 set copy --remove disk2 2>/dev/null && quiet on 3 set copy --disk "ssd:$step.img" 2>/dev/null
+    [ $step = update ] || quiet on 3 start copy
+    kill -CONT "$(listener_pid 1)"
+    invariant "reattaching it without its map keeps the replica's copy ($step)" await eval 'cmp "$work/ssd1/base.img" "$work/ssd1/$step.img".lost-*[0-9]'
+done
 quiet on 3 stop copy && quiet on 3 set copy --replica off 2>/dev/null && quiet on 3 vm rm copy --yes --wait 2>/dev/null
 
 # ---- a live migration of a truncated disk ----
@@ -73,14 +85,16 @@ check "so its replica can still be started" eval 'quiet on 3 kill log && quiet o
 quiet on 3 stop log && quiet on 3 vm rm log --yes --wait 2>/dev/null
 
 # ---- an overlay that a migration leaves behind ----
-require "a machine has an overlay" eval 'create_writer thin "" --replica h2 --disk ssd:thin.img,base=ssd:base.img &&
+require "a machine has an overlay" eval 'create_writer thin "" --replica h2 --disk ssd:thin.img,base=ssd:base.img,size=3M &&
     await replica_is thin current h2'
+printf unrecorded | dd of="$work/ssd1/thin.img" bs=1 seek=2500000 conv=notrunc status=none # as a crash can leave, outside the map
+flat() { cat "$work/ssd1/base.img" /dev/zero | head -c 3M | cmp - "$1"; }
 cp -p "$work/ssd1/base.img" "$work/golden" && yes other | head -c 2M >"$work/ssd1/base.img"
 says "it can't be migrated once its base is overwritten" 1 "*base image of disk2 was modified*" on 3 migrate thin h2
-invariant "so the replica remains intact" cmp "$work/golden" "$work/ssd2/thin.img"
+invariant "so the replica remains intact" cmp -n 2M "$work/golden" "$work/ssd2/thin.img"
 cp -p "$work/golden" "$work/ssd1/base.img"
 require "with the original base, it swaps roles" eval 'await replica_is thin current h2 && overlay=$(stat -c "%i %w" "$work/ssd1/thin.img") && quiet on 3 migrate thin h2 && await replica_is thin current h1'
-check "the overlay becomes a flat replica" eval 'test ! -e "$work/ssd1/thin.img.map" && cmp "$work/ssd1/base.img" "$work/ssd1/thin.img"'
+check "the overlay becomes a flat replica" eval 'test ! -e "$work/ssd1/thin.img.map" && flat "$work/ssd1/thin.img"'
 check "in place" eval '[ "$(stat -c "%i %w" "$work/ssd1/thin.img")" = "$overlay" ]'
 check "from which the machine can start" eval 'quiet on 3 stop thin && await replica_is thin exact h1 &&
     quiet on 3 start thin --from-replica --yes && await runs_on thin h1'

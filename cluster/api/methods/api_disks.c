@@ -68,8 +68,7 @@ static int api_disks_check_other_names(struct api_call *call, const char *path)
         const json_t *disk = json_array_get(json_object_get(result, "disks"), 0);
         const char *user = json_string_value(json_array_get(json_object_get(disk, "used_by"), 0));
         if (user)
-            return error_set(&call->err, EBUSY,
-                             "machine '%s' is using '%s'. Remove the disk from that machine first",
+            return error_set(&call->err, EBUSY, "machine '%s' is using '%s'. Detach the disk first",
                              user, path);
     }
     return 0;

@@ -39,7 +39,7 @@ struct replica_sender {
     json_t *state; // the replica's, as last seen (replica_files.h); NULL: it's incomplete
     uint64_t confirmed_ns, time_ms, failing_ns, paused_ns, reported_ns; // see replica_sender.h
     struct error problem;
-    unsigned broken_copies; // consecutive updates that failed while reading a whole disk
+    unsigned broken_copies; // whole-disk copies that failed since the last successful update
     // The current update:
     struct snapshot_op op;
     struct backup_source source;
@@ -59,7 +59,7 @@ static void replica_sender_report(struct replica_sender *s)
         {"paused_ns", json_integer(s->paused_ns)},
         {0}});
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
-        if (s->source.disks[i].is_deleted)
+        if (s->source.disks[i].is_deleted || s->source.disks[i].is_base_deleted)
             json_set_change(report, "has_deleted_disk", true);
     if (s->is_whole)
         json_field_set_number(report, "percent",
@@ -178,7 +178,7 @@ static int replica_sender_put(void *opaque, unsigned disk, uint64_t offset, cons
     struct replica_sender *s = opaque;
     enum block_action actions[BACKUP_SOURCE_BLOB / DIRTY_BLOCK_SIZE];
     if (s->is_whole && clock_boottime_ns() - s->reported_ns > NSEC_PER_SEC / 2) {
-        // This may take hours, so only keep showing an error that has stopped the copy repeatedly.
+        // A copy can take hours, so clear the old error unless the copy has failed repeatedly.
         if (s->broken_copies < 2) {
             s->problem = (struct error){0};
             s->failing_ns = 0;
@@ -392,10 +392,11 @@ static json_t *replica_sender_list_lost(const struct replica_sender *s)
     json_array_foreach (json_object_get(s->state, "images"), i, image) {
         const char *source = json_field_text(image, "source"),
                    *base = json_field_text(image, "base");
+        const struct disk_config *disk = machine_config_find_path(&s->op.config, source);
         struct stat st;
         if (source[0] &&
             (stat(source, &st) != 0 || (uint64_t)st.st_size < json_field_number(image, "size") ||
-             (!machine_config_find_path(&s->op.config, source) &&
+             ((!disk || disk->no_backup) &&
               block_overlay_check_base(source, base, &(struct error){0}))))
             json_array_append(lost, json_object_get(image, "path"));
     }
