@@ -265,8 +265,8 @@ static bool finding_may_be_the_disk(const struct finding *f)
            f->facts.state != DISK_STATE_DETACHED;
 }
 
-// A machine only finds snapshots in the directory of a disk. The restore of a backup puts the disks
-// elsewhere, so the earlier snapshots stay behind for good, and may be the only ones.
+// A machine only finds snapshots beside its first writable disk file. Restoring a backup or
+// detaching that disk can leave earlier snapshots behind for good, and they may be the only ones.
 static bool finding_is_stranded(const struct finding *f, const struct survey *survey)
 {
     char machine[UUID_TEXT_SIZE], parent[PATH_MAX], other[PATH_MAX];
@@ -281,8 +281,8 @@ static bool finding_is_stranded(const struct finding *f, const struct survey *su
     json_array_foreach (json_object_get(survey->request, "uses"), i, use) {
         snprintf(other, sizeof(other), "%s", json_field_text(use, "file"));
         if (strcmp(json_field_text(use, "machine"), machine) == 0 &&
-            json_field_flag(use, "writes") && inventory_is_same_file(dirname(other), directory))
-            return false;
+            json_field_flag(use, "writes") && other[0] == '/')
+            return !inventory_is_same_file(dirname(other), directory);
     }
     return true;
 }

@@ -371,6 +371,8 @@ static const struct {
     {true, "{'uses': [" USE(DB, "'writes': true") "]}"},
     {true, "{'uses': [" USE(WEB, "'writes': false") "]}"},
     {true, "{'uses': [{'machine': '" WEB "', 'path': '~/a', 'file': '~/a', 'writes': true}]}"},
+    {true, "{'uses': [{'machine': '" WEB
+           "', 'path': '~/a', 'file': '~/a', 'writes': true}, " USE(WEB, "'writes': true") "]}"},
     {false, UNNAMED("'unresolved': {':web.img': true}")},
     {false, "{'uses': [], 'pools': [{'name': 'p', 'path': '~/pool', 'shared': true}]}"},
 };
