@@ -594,6 +594,15 @@ START_TEST(a_users_symbolic_link_is_not_replaced)
 }
 END_TEST
 
+START_TEST(the_map_of_a_renamed_overlay_is_kept)
+{
+    put_file("@", &(struct file){.is_overlay = true, .machine = DB});
+    ck_assert_int_eq(rename(SECOND, "pool/kept.img"), 0);
+    ck_assert_int_eq(run_worker(write_update, LATER_EPOCH), EEXIST);
+    ck_assert(block_overlay_has_map(scene_path("@")));
+}
+END_TEST
+
 START_TEST(an_interrupted_rename_is_finished)
 {
     put_file("@", &(struct file){.is_overlay = true});
@@ -676,7 +685,7 @@ START_TEST(a_read_only_file_is_never_replaced)
         scene_put("pool/kernel", existing);
         auto_close int fd = open("pool/kernel", O_RDONLY | O_CLOEXEC);
         json_t *wanted = json_array_get(json_object_get(request, "files"), 0);
-        json_field_set_number(wanted, "digest", replica_files_digest(fd, REPLICA_DIGEST_LENGTH));
+        json_field_set_number(wanted, "digest", replica_files_identify(fd, "pool/kernel", &err));
         change(wanted, read_only_files[_i].wanted);
     }
     ck_assert_int_eq(run_worker(apply_update, FIRST_EPOCH), read_only_files[_i].result);
@@ -1044,6 +1053,7 @@ int main(void)
     tcase_add_test(tests, a_new_copy_only_starts_if_it_fits);
     tcase_add_loop_test(tests, only_a_spare_file_becomes_the_replica, 0, COUNT(takeovers));
     tcase_add_test(tests, a_users_symbolic_link_is_not_replaced);
+    tcase_add_test(tests, the_map_of_a_renamed_overlay_is_kept);
     tcase_add_test(tests, an_interrupted_rename_is_finished);
     tcase_add_loop_test(tests, the_copies_of_deleted_disks_are_kept, 0, 2);
     tcase_add_loop_test(tests, only_a_disk_from_before_the_failover_is_retired, 0,

@@ -5,6 +5,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/crc32c.h"
 #include "base/files/confined_path.h"
@@ -19,6 +20,7 @@
 #include "base/units.h"
 #include "cluster/worker/replica/replica_images.h"
 #include "cluster/worker/replica/replica_job.h"
+#include "devices/block/block_base.h"
 #include "devices/block/block_overlay.h"
 #include "host/backups/backup_source.h"
 #include "host/disks/disk_files_managed.h"
@@ -33,15 +35,31 @@ enum {
     SPACE_CHECK_BYTES = 1 << 20,
 };
 
-uint32_t replica_files_digest(int fd, uint64_t length)
+uint32_t replica_files_digest(int fd)
 {
     uint8_t buffer[64 << 10];
     uint32_t digest = 0;
     ssize_t n;
-    for (uint64_t at = 0; at < length && (n = file_range_read(fd, buffer, sizeof(buffer), at)) > 0;
+    for (uint64_t at = 0; (n = file_range_read(fd, buffer, sizeof(buffer), at)) > 0;
          at += (uint64_t)n)
         digest = crc32c(digest, buffer, (size_t)n);
     return digest;
+}
+
+int64_t replica_files_identify(int fd, const char *path, struct error *err)
+{
+    // Only large files have a cache on disk, and an idle machine must not keep reading the others.
+    static struct block_digest known[REPLICA_FILES_LIMIT];
+    static unsigned next;
+    struct block_map_header header = {0};
+    const struct file_stamp stamp = file_stamp_read(path);
+    for (unsigned i = 0; i < REPLICA_FILES_LIMIT; i++)
+        if (known[i].is_known && file_stamp_equal(&known[i].stamp, &stamp))
+            return (int64_t)(bytes_get_u64(known[i].sha256) >> 1);
+    if (block_base_describe(fd, path, &header, err))
+        return error_set(err, EIO, "cannot read '%s': %s", basename(path), strerror(err->code));
+    known[next++ % REPLICA_FILES_LIMIT] = header.base_digest;
+    return (int64_t)(bytes_get_u64(header.base_digest.sha256) >> 1);
 }
 
 static int replica_files_fail(int result, struct error *err)

@@ -271,12 +271,14 @@ static int replica_image_check_takeover(const struct found_image *found, uint64_
                                         struct error *err)
 {
     const char *name = basename(found->disk->path);
-    if (!found->exists)
+    // The map may belong to an overlay whose image was just renamed.
+    if (!found->exists && (found->is_own || !block_overlay_has_map(found->disk->path)))
         return 0;
     if (!found->is_own)
-        return error_set(err, EEXIST,
-                         "'%s' already exists and doesn't belong to this machine. Rename the file",
-                         name);
+        return error_set(
+            err, EEXIST,
+            "'%s%s' already exists and doesn't belong to this machine. Rename the file", name,
+            found->exists ? "" : ".map");
     // A file from the sender's epoch or a later one may be the disk itself.
     if (found->evidence.copy != DISK_COPY_OLD && found->evidence.copy != DISK_COPY_REPLICA &&
         found->evidence.epoch >= epoch)
@@ -379,8 +381,8 @@ int replica_image_open_read_only(const struct replica_files *replica, const char
                          basename(path));
     if (existing >= 0 &&
         (uint64_t)lseek(existing, 0, SEEK_END) == json_field_number(wanted, "size") &&
-        replica_files_digest(existing, REPLICA_DIGEST_LENGTH) ==
-            json_field_number(wanted, "digest"))
+        replica_files_identify(existing, path, err) ==
+            json_integer_value(json_object_get(wanted, "digest")))
         return -ENOENT;
     if (existing != -ENOENT)
         return error_set(err, EEXIST, "'%s' already exists with different contents. Rename it",

@@ -235,7 +235,8 @@ static int replica_sender_send_file(struct replica_sender *s, unsigned file, int
     int r = 0;
     for (uint64_t at = 0; !r && (n = file_range_read(fd, buffer, sizeof(buffer), at)) > 0;
          at += (uint64_t)n)
-        r = replica_sender_send(s, file, at, buffer, (uint64_t)n, err);
+        r = replica_sender_send(s, file, at, bytes_are_zero(buffer, (size_t)n) ? NULL : buffer,
+                                (uint64_t)n, err);
     return n < 0 ? error_set_errno(err, (int)-n, "cannot read one of the machine's files") : r;
 }
 
@@ -296,11 +297,13 @@ static json_t *replica_sender_describe(struct replica_sender *s, struct error *e
             continue;
         }
         auto_close int fd = replica_sender_open_file(json_string_value(path), err);
-        if (fd < 0)
+        const int64_t digest =
+            fd < 0 ? fd : replica_files_identify(fd, json_string_value(path), err);
+        if (digest < 0)
             return NULL;
-        json_array_append_new(
-            files, json_pack("{s:I, s:I}", "size", (json_int_t)lseek(fd, 0, SEEK_END), "digest",
-                             (json_int_t)replica_files_digest(fd, REPLICA_DIGEST_LENGTH)));
+        json_array_append_new(files,
+                              json_pack("{s:I, s:I}", "size", (json_int_t)lseek(fd, 0, SEEK_END),
+                                        "digest", (json_int_t)digest));
     }
     return json_pack("{s:O, s:O}", "images", images, "files", files);
 }
@@ -353,7 +356,7 @@ static bool replica_sender_is_unchanged(const struct replica_sender *s)
            json_field_number(s->state, "epoch") == json_field_number(s->job.request, "epoch") &&
            json_array_size(json_object_get(s->state, "images")) ==
                (size_t)__builtin_popcountll(json_field_number(s->job.request, "copied")) &&
-           replica_sender_has_variables(s, replica_files_digest(variables, UINT64_MAX));
+           replica_sender_has_variables(s, replica_files_digest(variables));
 }
 
 // Lets the machine run until the allowed loss has passed since the update's moment. If this fails,
@@ -420,7 +423,7 @@ static int replica_sender_copy(struct replica_sender *s, struct error *err)
                          "pool is nearly full");
     s->paused_ns = MAX(s->paused_ns, s->source.paused_ns);
     const int variables = s->source.variables_fd;
-    const uint32_t digest = replica_files_digest(variables, UINT64_MAX);
+    const uint32_t digest = replica_files_digest(variables);
     if (!r && variables >= 0 && !replica_sender_has_variables(s, digest))
         r = replica_sender_send_file(s, REPLICA_VARIABLES, variables, err);
     if (r)
