@@ -74,7 +74,10 @@ static int named_file_find(struct file_search *search, const struct resource *fi
             return error_set(
                 err, EINVAL, "the machine's files were found on both '%s' and '%s'. %s", host->name,
                 search->host,
-                search->is_fixed ? "Copy this file to the machine's host first" : CHOOSE_HOST);
+                search->is_fixed ? "Copy this file to the machine's host first"
+                : search->entry->machine.replica[0]
+                    ? "Rename any copy that you don't want to use, or move the files to one host"
+                    : CHOOSE_HOST);
         search->host = host->name;
     }
     return 0;

@@ -15,6 +15,9 @@
 #include "host/disks/inventory.h"
 #include "host/disks/lock_helper.h"
 
+#define OR_REPLICA                                                                                 \
+    " the machine and run `ferry start --from-replica`. To overwrite the replica, run `ferry "     \
+    "start --force`"
 #define OR_FORCE ", or stop the machine and use `ferry vm start --force`"
 
 bool managed_disk_is_file(const struct disk_config *disk)
@@ -60,10 +63,8 @@ static int managed_disk_compare_bindings(const struct disk_config *disk, struct 
     const bool is_replaced = now.epoch_file == bound.epoch_file && now.image != bound.image;
     if (!now.image || (!is_replaced && now.size && now.size >= bound.size))
         return 0;
-    return error_set(err, ESTALE,
-                     "disk%u was %s by another program. %s the machine and run `ferry start "
-                     "--from-replica`. To overwrite the replica, run `ferry start --force`",
-                     disk->number, is_replaced ? "replaced" : "truncated",
+    return error_set(err, ESTALE, "disk%u was %s by another program. %s" OR_REPLICA, disk->number,
+                     is_replaced ? "replaced" : "truncated",
                      bound.size == UINT64_MAX ? "Stop" : "Put the original back, or stop");
 }
 
@@ -87,6 +88,11 @@ int managed_disk_bind(const struct disk_config *disk, int image_fd, int map_fd, 
     const struct disk_binding bound = disk_epoch_read_binding(disk->path);
     struct disk_binding now = managed_disk_binding_of(disk, image_fd, map_fd);
     char holder[80];
+    if (!now.epoch_file)
+        return error_set(
+            err, ENOENT,
+            "the '.epoch' file of disk%u is missing. Put it back, or detach and reattach the disk",
+            disk->number);
     const int r = managed_disk_compare_bindings(disk, bound, now, err);
     if (now.image != bound.image) {
         // A file that the machine hasn't locked may have taken the original's path.
@@ -107,7 +113,14 @@ int managed_disk_check(const struct disk_config *disk, const struct disk_expecta
     struct disk_evidence found;
     if (!managed_disk_is_file(disk))
         return 0;
-    switch (managed_disk_judge(disk, expected, is_new, &found)) {
+    const enum disk_verdict verdict = managed_disk_judge(disk, expected, is_new, &found);
+    if (expected->is_bound && (verdict == DISK_VERDICT_OTHER_DISK ||
+                               verdict == DISK_VERDICT_DIVERGED || verdict == DISK_VERDICT_OLDER))
+        return error_set(err, ESTALE,
+                         "disk%u isn't the copy that the machine last used. Put that one back, or "
+                         "stop" OR_REPLICA,
+                         disk->number);
+    switch (verdict) {
     case DISK_VERDICT_UNPROVEN:
         return error_set(err, ESTALE,
                          "disk%u isn't here, and its location isn't in the cluster backup. Stop "
@@ -256,7 +269,7 @@ static int managed_disk_identify(const struct disk_config *disk,
         known ? managed_disk_identity_of(&known->uuid, known->branch)
               : managed_disk_identity_of(&found.label.uuid, found.label.branch);
     // If a detached disk's file was replaced, a new UUID keeps it from overwriting the replica.
-    if (is_new && managed_disk_check_binding(disk, &(struct error){0}))
+    if (is_new && expected->is_bound && managed_disk_check_binding(disk, &(struct error){0}))
         identity = (struct disk_identity){0};
     return managed_disk_write_label(disk->path, identity, forks, found.label.made_by_ferry, err);
 }

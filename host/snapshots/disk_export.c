@@ -122,6 +122,12 @@ int disk_export_as(const char *extension, disk_export_writer *write_raw, void *o
     if (faccessat(AT_FDCWD, file, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
         return error_set(err, EEXIST, "'%s' already exists. Remove it or choose another name",
                          file);
+    // An old map would replace the new disk's blocks with those of a base image.
+    if (extension[0] && block_overlay_has_map(file))
+        return error_set(
+            err, EEXIST,
+            "'%s.map' is left from an overlay with that name. Move it away or choose another name",
+            file);
     return disk_export_publish(extension, write_raw, opaque, file, false, err);
 }
 

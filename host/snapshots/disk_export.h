@@ -36,7 +36,8 @@ int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sin
                            struct error *err);
 // Writes a raw image to the empty file `raw`, and leaves that open.
 typedef int disk_export_writer(void *opaque, int raw, struct error *err);
-// Creates `file` from that image, in the format given by the file extension ("" for raw).
+// Creates `file` from that image, in the format given by the file extension, and fails if an old
+// overlay's map is still beside it. With "", it writes the bytes as they are, without that check.
 int disk_export_as(const char *extension, disk_export_writer *write_raw, void *opaque,
                    const char *file, struct error *err);
 // Like disk_export_as() with "", but replaces an existing file, which the caller has checked.

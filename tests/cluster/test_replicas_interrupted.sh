@@ -75,6 +75,33 @@ for step in update start; do
 done
 quiet on 3 stop copy && quiet on 3 set copy --replica off 2>/dev/null && quiet on 3 vm rm copy --yes --wait 2>/dev/null
 
+# ---- recovering an overlay from a whole copy ----
+require "a replicated overlay and another machine are stopped" eval 'create_writer lean "" --replica h2 --disk ssd:lean.img,base=ssd:base.img && quiet on 3 stop lean &&
+    await replica_is lean exact h2 && create_writer donor "" --host h1 && quiet on 3 stop donor'
+rm "$work/ssd1/lean.img"
+says "a whole disk can't be written beside its old map" 1 "*lean.img.map*" on 1 disk export donor/disk0 "$work/ssd1/lean.img"
+rm "$work/ssd1/lean.img.map"
+check "without the map, it replaces the overlay" eval 'quiet on 1 disk export donor/disk0 "$work/ssd1/lean.img" &&
+    quiet on 3 set lean --remove disk2 --disk ssd:lean.img && quiet on 3 start lean --force && await replica_is lean current h2'
+
+mkdir "$work/yesterday" && quiet on 3 stop lean && cp -a "$work/ssd1/lean.img"* "$work/yesterday"
+require "it runs once more" eval 'quiet on 3 start lean && await replica_is lean current h2 && quiet on 3 stop lean && await replica_is lean exact h2'
+mv "$work/ssd1/lean.img.epoch" "$work/epoch" && cp "$work/yesterday/lean.img.epoch" "$work/ssd1"
+says "an outdated copy's error points to the replica" 1 "*disk2 isn't the copy*--from-replica*" on 3 start lean
+mv "$work/epoch" "$work/ssd1/lean.img.epoch"
+require "the current copy starts" eval 'quiet on 3 stop lean && quiet on 3 start lean && await replica_is lean current h2'
+mv "$work/ssd1/lean.img.epoch" "$work/epoch"
+check "a missing .epoch file isn't mistaken for a replaced disk" await status_warns "'lean'.*'.epoch' file of disk2 is missing" 3
+mv "$work/epoch" "$work/ssd1/lean.img.epoch" && await replica_is lean current h2
+
+# ---- a read-only data disk ----
+echo data >"$work/ssd1/data.img" && truncate -s 32M "$work/ssd1/data.img"
+require "it's attached" eval 'quiet on 3 set lean --disk ssd:data.img,ro && await cmp "$work/ssd1/data.img" "$work/ssd2/data.img"'
+check "its copy is sparse" test "$(du -m "$work/ssd2/data.img" | awk '{ print $1 }')" -le 1
+quiet on 3 stop lean && echo changed | dd of="$work/ssd1/data.img" bs=1M seek=20 conv=notrunc status=none && quiet on 3 start lean
+check "a change anywhere in it is reported" await status_warns "'lean'.*data.img.*different contents" 3
+quiet on 3 stop lean && quiet on 3 set lean --replica off 2>/dev/null && quiet on 3 vm rm lean --yes --wait 2>/dev/null
+
 # ---- a live migration of a truncated disk ----
 require "another machine runs" eval 'create_writer log "" --replica h2 && await replica_is log current h2'
 short=$(machine_field log 'description.disks[0].path[4:]' 3)

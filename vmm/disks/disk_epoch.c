@@ -78,7 +78,8 @@ int disk_epoch_open(int image_fd, const char *path, bool create, struct error *e
     if (!create)
         return error_set(err, ENOENT,
                          "cannot verify that '%s' belongs to this machine: its metadata file "
-                         "(.epoch) is missing. Check that the storage is mounted",
+                         "(.epoch) is missing. Check that the storage is mounted, or detach and "
+                         "reattach the disk",
                          path);
     fd = path_open(name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
     if (fd < 0)
