@@ -52,7 +52,7 @@ struct finding {
     bool is_missing;
     bool is_copy;       // a copy of the disk in `use`, which another host holds
     bool has_snapshots; // the file is a snapshot directory
-    bool is_stranded;   // such a directory where its machine no longer has a disk
+    bool is_stranded;   // such a directory that isn't beside its machine's first writable disk
 };
 
 // ---- finding files ----

@@ -50,8 +50,8 @@ struct making {
 static int making_find_line(struct making *m, const json_t *newest, struct error *err)
 {
     const struct machine_config *config = m->config;
-    // A cluster only runs stale disks after a forced start. Otherwise, a new branch comes from a
-    // failover or from reattaching a disk.
+    // A cluster rejects stale disks unless an operator overrules it, so any other new branch comes
+    // from a failover or from reattaching a disk.
     const bool may_diverge =
         json_equal(m->request->forced_epoch, json_object_get(m->last.record, "forced_epoch"));
     const struct backup_head head = {

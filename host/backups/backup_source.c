@@ -179,9 +179,7 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
                                                       !config->disks[i].read_only};
     int r = b->blob ? 0 : error_set(err, ENOMEM, "out of memory");
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
-        source->disks[i].is_deleted =
-            deleted[i].fds[BLOCK_IN_IMAGE] >= 0 || deleted[i].fds[BLOCK_IN_MAP] >= 0;
-        source->disks[i].is_base_deleted = deleted[i].fds[BLOCK_IN_BASE] >= 0;
+        source->disks[i].is_deleted = running_disks_has_any(&deleted[i]);
         source->disks[i].why_omitted = backup_source_why_omitted(b, &b->disks[i]);
         if (!source->disks[i].why_omitted)
             r = backup_source_open_disk(&b->disks[i], client, err);

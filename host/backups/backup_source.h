@@ -37,8 +37,7 @@ struct backup_source_disk {
     int image_fd;            // open unless the disk is omitted. It belongs to the source
     int map_fd;              // the same for an overlay's map; otherwise -1
     const char *base;        // NULL unless the image is an overlay that needs this file
-    bool is_deleted;         // the running machine's image or map is no longer at any path
-    bool is_base_deleted;    // the same for its base, which any identical file can replace
+    bool is_deleted;         // the running machine's image, map or base is no longer at any path
     // After backup_source_plan(): NULL if put() gets only the changes. Otherwise put() gets the
     // whole disk, and this is the reason, such as "the machine didn't stop cleanly".
     const char *why_everything;

@@ -116,10 +116,11 @@ int managed_disk_check(const struct disk_config *disk, const struct disk_expecta
     const enum disk_verdict verdict = managed_disk_judge(disk, expected, is_new, &found);
     if (expected->is_bound && (verdict == DISK_VERDICT_OTHER_DISK ||
                                verdict == DISK_VERDICT_DIVERGED || verdict == DISK_VERDICT_OLDER))
-        return error_set(err, ESTALE,
-                         "disk%u isn't the copy that the machine last used. Put that one back, or "
-                         "stop" OR_REPLICA,
-                         disk->number);
+        return error_set(
+            err, ESTALE,
+            "disk%u isn't the copy that the machine last used. Put the current copy back, or "
+            "stop" OR_REPLICA,
+            disk->number);
     switch (verdict) {
     case DISK_VERDICT_UNPROVEN:
         return error_set(err, ESTALE,
@@ -261,6 +262,10 @@ static int managed_disk_identify(const struct disk_config *disk,
     // Don't let an earlier replica's binding reject a file that the user has chosen since.
     if (!expected->is_bound && disk_epoch_unbind(disk->path, err))
         return -err->code;
+    // If a detached disk's file was replaced, a new UUID keeps it from overwriting the replica.
+    if (is_new && expected->is_bound && managed_disk_check_binding(disk, &(struct error){0}))
+        return managed_disk_write_label(disk->path, (struct disk_identity){0}, false,
+                                        found.label.made_by_ferry, err);
     if (found.epoch > epoch || (!forks && has_label))
         return 0;
     const struct recorded_disk *known =
@@ -268,9 +273,7 @@ static int managed_disk_identify(const struct disk_config *disk,
     struct disk_identity identity =
         known ? managed_disk_identity_of(&known->uuid, known->branch)
               : managed_disk_identity_of(&found.label.uuid, found.label.branch);
-    // If a detached disk's file was replaced, a new UUID keeps it from overwriting the replica.
-    if (is_new && expected->is_bound && managed_disk_check_binding(disk, &(struct error){0}))
-        identity = (struct disk_identity){0};
+
     return managed_disk_write_label(disk->path, identity, forks, found.label.made_by_ferry, err);
 }
 

@@ -104,8 +104,8 @@ quiet on 3 migrate db h1 && await replica_is db current h2
 revert_disks() { for lost in "$work"/ssd1/*.lost-*[0-9]; do cp "$lost" "${lost%.*}" && cp "$lost.epoch" "${lost%.*}.epoch" || return; done; }
 require "it's forced to start from the disks that a failover replaced" eval 'is_exact db h2 && revert_disks && quiet on 3 start db --force'
 says "which can't displace the newer backups" 1 "*is stale*" backs_up
-quiet on 3 set db --disk ssd:scratch.img,size=1M 2>/dev/null && await replica_is db current h2
-says "even after another disk was added" 1 "*is stale*" backs_up
+require "another disk is added" eval 'quiet on 3 set db --disk ssd:scratch.img,size=1M && await replica_is db current h2'
+says "which doesn't hide that" 1 "*is stale*" backs_up
 is_exact db h2 && quiet on 3 set db --remove disk3 && restarts db h2 && rm "$work"/ssd1/scratch.img*
 rm "$work"/ssd[12]/*.lost-*
 check "a disk grows" eval 'quiet on 3 set db --disk disk2,size=2M && is_exact db h2'

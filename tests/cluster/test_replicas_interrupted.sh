@@ -62,16 +62,18 @@ check "a base that is deleted while in use is reported" await status_warns "'cop
 check "and the machine recovers from its replica" eval 'quiet on 3 kill copy && quiet on 3 start copy --from-replica --yes &&
     cmp "$work/ssd1/base.img" "$work/ssd2/copy.img"'
 
-# The replica's host misses the detachment. With "start", it also misses the update that precedes the next start.
-for step in update start; do
+# The replica's host misses the detachment. With "start" and "hotplug", it also misses the update before the next start.
+for step in update start hotplug; do
     cp "$work/ssd1/base.img" "$work/ssd2/template.img"
     require "an overlay is replicated" eval 'quiet on 3 stop copy && quiet on 3 set copy --remove disk2 --disk "ssd:$step.img,base=ssd:template.img" &&
         quiet on 3 start copy && await replica_is copy current h1 && quiet on 3 stop copy && await replica_is copy exact h1'
     kill -STOP "$(listener_pid 1)" && rm "$work/ssd2/$step.img.map"
-    quiet on 3 set copy --remove disk2 2>/dev/null && quiet on 3 set copy --disk "ssd:$step.img" 2>/dev/null
-    [ $step = update ] || quiet on 3 start copy
+    quiet on 3 set copy --remove disk2 2>/dev/null
+    [ $step != hotplug ] || quiet on 3 start copy
+    require "it's reattached" quiet on 3 set copy --disk "ssd:$step.img"
+    [ $step != start ] || quiet on 3 start copy
     kill -CONT "$(listener_pid 1)"
-    invariant "reattaching it without its map keeps the replica's copy ($step)" await eval 'cmp "$work/ssd1/base.img" "$work/ssd1/$step.img".lost-*[0-9]'
+    invariant "without its map, which keeps the replica's copy ($step)" await eval 'cmp "$work/ssd1/base.img" "$work/ssd1/$step.img".lost-*[0-9]'
 done
 quiet on 3 stop copy && quiet on 3 set copy --replica off 2>/dev/null && quiet on 3 vm rm copy --yes --wait 2>/dev/null
 

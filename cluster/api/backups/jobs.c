@@ -5,6 +5,7 @@
 // result to the subject's record.
 #include <fcntl.h>
 #include <stdio.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
@@ -222,10 +223,13 @@ static int backup_job_start_machine(struct api_call *call, const struct machine_
         json_object_set_new(machine, "next", api_worker_config_json(call, entry, next, &unread)))
         return -call->err.code;
     record_name_of(entry->machine.tenant, entry->machine.name, name);
+    // Restoring the cluster also overrules its records, and begins a new generation of epochs.
+    const uint64_t forced = MAX(entry->owner.disks.forced_epoch,
+                                generation_first_epoch(call->view.settings.generation));
     return backup_job_start(call, entry->uuid, repository,
                             json_pack("{s:O, s:s, s:O, s:O, s:I, s:O*}", "machine", machine, "name",
                                       name, "options", options, "extra", extra, "forced_epoch",
-                                      (json_int_t)entry->owner.disks.forced_epoch, "time_ms",
+                                      (json_int_t)forced, "time_ms",
                                       json_object_get(options, "time_ms")),
                             -1);
 }

@@ -36,12 +36,12 @@ static void api_power_request_start(const struct machine_entry *entry, bool forc
     struct owner_record owner = entry->owner;
     if (entry->machine.desired == DESIRED_STOPPED)
         owner.disks.is_forced = force;
-    if (force && owner.disks.is_forced)
+    if (force)
         owner.disks.forced_epoch = owner.epoch;
     const bool applies = owner.stage == OWNER_NONE && machine->next && !machine->restore[0];
     if (applies)
         machine_record_apply_next(machine, &owner);
-    if (!applies && owner.disks.is_forced == entry->owner.disks.is_forced)
+    if (!applies && !force && owner.disks.is_forced == entry->owner.disks.is_forced)
         return;
     change_compare(change, RECORD_OWNER, entry->uuid, owner.mod);
     change_put(change, RECORD_OWNER, entry->uuid)->owner = owner;

@@ -99,7 +99,7 @@ static int record_device_prepare(const struct runtime_dir *dir, const json_t *ma
 static int record_device_identify(struct control_client *machine, struct machine_config *config,
                                   unsigned created, struct error *err)
 {
-    const struct disk_expectation expected = {.machine = config->uuid};
+    const struct disk_expectation expected = {.machine = config->uuid, .is_bound = true};
     json_auto_t *query = NULL;
     int r = control_client_call(machine, "query", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &query, err);
     if (r)

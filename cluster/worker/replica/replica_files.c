@@ -57,7 +57,9 @@ int64_t replica_files_identify(int fd, const char *path, struct error *err)
         if (known[i].is_known && file_stamp_equal(&known[i].stamp, &stamp))
             return (int64_t)(bytes_get_u64(known[i].sha256) >> 1);
     if (block_base_describe(fd, path, &header, err))
-        return error_set(err, EIO, "cannot read '%s': %s", basename(path), strerror(err->code));
+        return error_set(err, EIO, "cannot read '%s': %s", basename(path),
+                         err->code == EBUSY ? "another program is modifying it"
+                                            : strerror(err->code));
     known[next++ % REPLICA_FILES_LIMIT] = header.base_digest;
     return (int64_t)(bytes_get_u64(header.base_digest.sha256) >> 1);
 }
@@ -614,10 +616,13 @@ static int replica_files_sync_direct(const struct replica_files *replica)
         if (file->fd < 0 || !file->is_direct)
             continue;
         if (ftruncate(file->fd, (off_t)file->size) != 0 || fsync(file->fd) != 0)
-            r = -errno;
-        else if (i >= REPLICA_FIRST_FILE)
-            r = disk_files_link(file->fd,
-                                json_string_value(json_array_get(paths, i - REPLICA_FIRST_FILE)));
+            return -errno;
+        if (i < REPLICA_FIRST_FILE)
+            continue;
+        const char *path = json_string_value(json_array_get(paths, i - REPLICA_FIRST_FILE));
+        r = disk_files_link(file->fd, path);
+        if (!r) // read it now, or the next update would stall
+            replica_files_identify(file->fd, path, &(struct error){0});
     }
     return r;
 }

@@ -225,7 +225,7 @@ int replica_image_protect(const struct replica_files *replica, const json_t *ima
     if (!found.is_own || found.evidence.copy != DISK_COPY_REPLICA ||
         label.is_only_copy == found.label.is_only_copy)
         return 0;
-    if (label.is_only_copy) // a deleted file can't return, so the machine is using another one
+    if (label.is_only_copy) // the machine now uses another file, which may have other contents
         return replica_image_move_aside(path, &found.evidence, err);
     label.is_only_copy = true;
     return disk_epoch_write_label(path, &label, err);
@@ -380,10 +380,11 @@ int replica_image_open_read_only(const struct replica_files *replica, const char
         return error_set(err, EIO, "'%s' is missing on the machine's host. Put it back",
                          basename(path));
     if (existing >= 0 &&
-        (uint64_t)lseek(existing, 0, SEEK_END) == json_field_number(wanted, "size") &&
-        replica_files_identify(existing, path, err) ==
-            json_integer_value(json_object_get(wanted, "digest")))
-        return -ENOENT;
+        (uint64_t)lseek(existing, 0, SEEK_END) == json_field_number(wanted, "size")) {
+        const int64_t digest = replica_files_identify(existing, path, err);
+        if (digest < 0 || (uint64_t)digest == json_field_number(wanted, "digest"))
+            return digest < 0 ? (int)digest : -ENOENT;
+    }
     if (existing != -ENOENT)
         return error_set(err, EEXIST, "'%s' already exists with different contents. Rename it",
                          basename(path));

@@ -59,7 +59,7 @@ static void replica_sender_report(struct replica_sender *s)
         {"paused_ns", json_integer(s->paused_ns)},
         {0}});
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
-        if (s->source.disks[i].is_deleted || s->source.disks[i].is_base_deleted)
+        if (s->source.disks[i].is_deleted)
             json_set_change(report, "has_deleted_disk", true);
     if (s->is_whole)
         json_field_set_number(report, "percent",

@@ -226,9 +226,9 @@ static int volume_create(struct libvirt_call *call)
     if (volume_is_companion(path))
         return error_set(call->err, EINVAL, "'%s' is reserved for another disk's supporting files",
                          path);
-    int r = disk_export_as(volume.converts && volume.format == VOLUME_QCOW2 ? ".qcow2" : "",
+    int r = disk_export_as(volume.converts && volume.format == VOLUME_QCOW2 ? ".qcow2" : ".raw",
                            new_volume_write, &volume, path, call->err);
-    if (r == -EEXIST)
+    if (r == -EEXIST && access(path, F_OK) == 0)
         return libvirt_fail(call, LIBVIRT_VOLUME_EXISTS, "storage volume '%s' exists already",
                             basename(path));
     if (r)
