@@ -155,9 +155,10 @@ static int live_resize_check_available(struct live_resize *resize, struct contro
     const uint64_t available = json_field_number(statistics, "available_bytes");
     // An unfinished shrink may have made progress since `memory->previous` was read.
     const uint64_t current = json_field_number(*balloon, "current_bytes");
-    // Without an agent, the blocks that would be unplugged may be offline.
+    // Without an agent, the blocks that would be unplugged may be offline. The guest's total omits
+    // those, but also what its kernel reserved at boot, which can be most of the boot size.
     const uint64_t total = json_field_number(statistics, "total_bytes");
-    const uint64_t most = MAX(memory->target, live_resize_online_at_most(total));
+    const uint64_t most = MAX(memory->target, total + memory->boot);
     const uint64_t online = resize->has_agent || !total || !memory->target
                                 ? current
                                 : MIN(current, most - (most - memory->target) % MEMORY_BLOCK_SIZE);

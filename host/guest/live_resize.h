@@ -80,13 +80,6 @@ int live_resize_finish(struct live_resize *resize, struct control_client *machin
 // it doesn't report that within a few seconds.
 uint64_t live_resize_read_guest_memory(struct control_client *machine);
 
-// A guest's total omits offline memory, but also what its kernel reserved at boot. Returns how much
-// may be online, allowing for a generous reservation.
-static inline uint64_t live_resize_online_at_most(uint64_t total)
-{
-    return total + total / 4;
-}
-
 // A shell command that brings all memory online in a Linux guest, now and in the future.
 #define LIVE_RESIZE_ONLINE_MEMORY                                                                  \
     "echo online > /sys/devices/system/memory/auto_online_blocks; "                                \

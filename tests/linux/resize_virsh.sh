@@ -24,8 +24,6 @@ END
 
 require "a domain starts below its maximum" starts offline ""
 says "growth that the guest ignores is an error" 1 "*left it offline*auto_online_blocks*" virsh setmem offline 768M --live
-says "and so is a repeat" 1 "*left it offline*" virsh setmem offline 768M --live
-require "ferry set leaves the memory plugged" ferry set offline --memory 768M
 check "a smaller size is set" virsh setmem offline 512M --live
 check "by unplugging memory instead of inflating the balloon" eval 'ferry info offline --format json |
     jq -e ".size.memory.actual == 512 * 1048576 and .balloon.target_bytes == .size.memory.actual"'

@@ -297,42 +297,19 @@ static int change_resize_disk(struct libvirt_call *call, struct domain *domain)
                 : -EINVAL;
 }
 
-static int change_apply_size(struct libvirt_call *call, struct domain *domain,
-                             struct live_resize *resize, json_t **outcome)
+// libvirt's clients can't show a warning, so added memory that the guest leaves offline is an
+// error. `before` is the result of live_resize_read_guest_memory() before the request.
+static int change_await_online(struct libvirt_call *call, struct domain *domain, uint64_t before)
 {
-    return live_resize_request(domain->client, resize->cpus.target, resize->memory.target,
-                               ACCESS_TIMEOUT_MS, call->err)
-               ?: live_resize_finish(resize, domain->client, outcome, call->err);
-}
-
-// libvirt's clients can't show a warning, so memory that the guest leaves offline is an error, and
-// is unplugged again. `before` is the result of live_resize_read_guest_memory() before the request.
-static int change_await_online(struct libvirt_call *call, struct domain *domain,
-                               struct live_resize *resize, uint64_t before)
-{
-    const struct size_change growth = resize->memory;
     struct retry retry = retry_begin(ACCESS_TIMEOUT_MS, 100);
-    json_auto_t *outcome = NULL;
-    uint64_t latest = before;
     do {
-        // Growth can be measured to the nearest block, but a repeated size can only be estimated.
         const uint64_t total = live_resize_read_guest_memory(domain->client);
-        if (total >= latest + MEMORY_BLOCK_SIZE / 2) // the guest is still bringing memory online
-            retry = retry_begin(ACCESS_TIMEOUT_MS, 100);
-        latest = MAX(latest, total);
-        const uint64_t online = growth.target > growth.previous
-                                    ? growth.previous + total - before + MEMORY_BLOCK_SIZE / 2
-                                    : live_resize_online_at_most(total);
-        if (!total || online >= growth.target) // without statistics, the memory may be in use
+        if (!total || total > before + MEMORY_BLOCK_SIZE / 2) // without statistics, we can't tell
             return 0;
     } while (retry_pause(&retry));
-    resize->memory = (struct size_change){
-        .wanted = growth.previous, .previous = growth.target, .target = growth.previous};
-    live_resize_begin(resize);
-    return change_apply_size(call, domain, resize, &outcome)
-               ?: error_set(call->err, ETIMEDOUT,
-                            "cannot add the memory because the guest left it offline. Run this as "
-                            "root in the guest, and then try again: " LIVE_RESIZE_ONLINE_MEMORY);
+    return error_set(call->err, ETIMEDOUT,
+                     "the memory was added, but the guest left it offline. Run this as root in the "
+                     "guest, and then repeat the command: " LIVE_RESIZE_ONLINE_MEMORY);
 }
 
 // Applies a change to either the vCPUs or the memory of a running domain. Planning may round
@@ -354,15 +331,19 @@ static int change_live_size(struct libvirt_call *call, struct domain *domain,
         return libvirt_fail(call, LIBVIRT_WRONG_STATE, "cannot change the %s: %s",
                             is_cpus ? "vCPU count" : "memory size", change->deferred.message);
     live_resize_begin(resize);
-    const bool may_be_offline = !resize->has_agent && resize->memory.target > resize->memory.boot &&
-                                change->target >= change->previous;
-    const uint64_t before = may_be_offline ? live_resize_read_guest_memory(domain->client) : 0;
-    if (change_apply_size(call, domain, resize, &outcome))
+    // Only new blocks can be measured, because earlier requests' blocks may already be in the
+    // total.
+    const bool measures =
+        !is_cpus && !resize->has_agent && change->target > MAX(change->previous, change->requested);
+    const uint64_t before = measures ? live_resize_read_guest_memory(domain->client) : 0;
+    if (live_resize_request(domain->client, resize->cpus.target, resize->memory.target,
+                            ACCESS_TIMEOUT_MS, call->err) ||
+        live_resize_finish(resize, domain->client, &outcome, call->err))
         return -call->err->code;
     const json_t *result = json_object_get(outcome, is_cpus ? "cpus" : "memory");
     const uint64_t actual = json_field_number(result, "actual");
     if (json_field_flag(result, "reached"))
-        return before ? change_await_online(call, domain, resize, before) : 0;
+        return before ? change_await_online(call, domain, before) : 0;
     return error_set(
         call->err, ETIMEDOUT, "timed out waiting for the guest, which still has %llu %s",
         (unsigned long long)(is_cpus ? actual : actual >> 20), is_cpus ? "vCPUs" : "MiB");

@@ -100,6 +100,10 @@ require "a busy guest leaves added memory offline" eval 'run offline "memory off
     await info offline .balloon.driver && ferry set offline --memory 288M'
 says "so it can return that memory" 0 "*32 MiB: effective now" ferry set offline --memory 32M
 ferry kill offline >/dev/null
+require "a busy guest has reserved much of its boot memory" eval 'run reserved "memory total=64M used=150M" --balloon --memory 256M \
+    --max-memory 1G && await info reserved .balloon.driver && ferry set reserved --memory 384M'
+says "which isn't mistaken for offline memory" 0 "*next start*only has 42 MiB available*" ferry set reserved --memory 256M
+ferry kill reserved >/dev/null
 
 require "a guest has 16 MiB to spare" run busy "balloon size=16M available=1" --balloon --memory 64M
 await info busy .balloon.statistics.available_bytes

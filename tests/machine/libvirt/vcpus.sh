@@ -43,10 +43,9 @@ check "so it grows, repeatedly" virsh "setmem online 160M --live; setmem online 
 check "and its current size is accepted" virsh setmem online 288M --live
 require "another guest leaves memory offline" starts_small offline offline=1
 says "so growth fails" 1 "*left it offline*auto_online_blocks*" virsh setmem offline 288M --live --config
-check "without changing either size" eval 'described offline ".memory == 33554432" && ferry inspect --next offline | jq -e ".memory == 33554432"'
-says "and so does a repeat" 1 "*left it offline*" virsh setmem offline 288M --live
-ferry set offline --memory 288M >/dev/null 2>&1
-says "it also fails if the memory is already plugged" 1 "*left it offline*" virsh setmem offline 288M --live
+check "and isn't saved" eval 'ferry inspect --next offline | jq -e ".memory == 33554432"'
+check "but nothing is unplugged" described offline '.memory == 288 * 1048576'
+check "a repeat adds nothing that could be measured, so it succeeds" virsh setmem offline 288M --live --config
 require "a guest doesn't finish growing" eval 'starts_small slow stall=1 && not ferry set slow --memory 288M --timeout 10ms'
 says "so dominfo shows its actual size" 0 "*Used memory: *32768 KiB*" virsh dominfo slow
 require "neither does a guest without a balloon" eval 'run bare "memory stall=1" --max-memory 1G &&
