@@ -180,8 +180,10 @@ void live_resize_withdraw(struct size_change *change)
 {
     const bool is_on_the_way = change->requested >= MIN(change->previous, change->wanted) &&
                                change->requested <= MAX(change->previous, change->wanted);
+    // A rebooting guest seems to be growing until it has plugged its memory again.
     if (change->wanted && !change->target && !is_on_the_way)
-        change->target = change->requested = change->previous;
+        change->target = change->requested =
+            MAX(change->previous, MIN(change->wanted, change->requested));
 }
 
 static void live_resize_observe(struct size_change *change, const json_t *status, uint64_t size)
@@ -375,7 +377,8 @@ static int live_resize_await(const struct live_resize *resize, struct control_cl
                              "To check the result, run: ferry info %s",
                              resize->name, resize->name);
         was_requested = is_requested;
-        if (*actual == change->target || !retry_pause(&retry))
+        if (*actual == change->target || (change->deferred.code && *actual < change->target) ||
+            !retry_pause(&retry))
             break;
     }
     return 0;

@@ -51,7 +51,7 @@ struct live_resize {
 int live_resize_plan(struct live_resize *resize, struct control_client *machine, struct error *err);
 
 // If the change was deferred, cancels an unfinished request whose target isn't between the current
-// and wanted sizes. Calling it again has no effect.
+// and wanted sizes. Growth is only cut back to the wanted size. Calling it again has no effect.
 void live_resize_withdraw(struct size_change *change);
 
 // Starts the timeout. If the plan adds memory, also has the guest agent decide how to bring it

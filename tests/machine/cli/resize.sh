@@ -95,6 +95,11 @@ check "but withdraws the growth" info slow '.size.memory.requested == 32 * 10485
 ferry set slow --memory 288M --timeout 10ms >/dev/null 2>&1
 ferry pause slow >/dev/null
 check "so does the previous size while the machine is paused" eval 'ferry set slow --memory 32M && info slow ".size.memory.requested == 32 * 1048576"'
+ferry resume slow >/dev/null
+ferry set slow --memory 416M --timeout 10ms >/dev/null 2>&1
+ferry pause slow >/dev/null
+says "a smaller size is deferred without waiting for the guest" 0 "*next start*paused" timeout 50 ferry set slow --memory 200M --timeout 10m
+check "and only withdraws the growth beyond it" info slow '.size.memory.requested == 288 * 1048576'
 ferry kill slow >/dev/null
 require "a busy guest leaves added memory offline" eval 'run offline "memory offline=1 total=32M used=30M" --balloon --max-memory 1G &&
     await info offline .balloon.driver && ferry set offline --memory 288M'
