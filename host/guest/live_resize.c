@@ -40,6 +40,12 @@ static uint64_t live_resize_actual(const json_t *status, const char *resource)
     return json_field_number(json_object_get(status, resource), "actual");
 }
 
+// Returns how many bytes the balloon holds ("current_bytes") or is asked to hold ("target_bytes").
+static uint64_t live_resize_ballooned(const json_t *balloon, const char *key)
+{
+    return json_field_number(balloon, "size_bytes") - json_field_number(balloon, key);
+}
+
 // ---- planning ----
 
 void live_resize_defer(struct size_change *change, const char *why)
@@ -111,7 +117,7 @@ static bool live_resize_takes_more(const struct size_change *memory, const json_
     if (memory->wanted >= memory->previous)
         return false;
     return (memory->target && memory->target < memory->requested) ||
-           memory->wanted < MIN(memory->requested, json_field_number(balloon, "target_bytes"));
+           memory->wanted + live_resize_ballooned(balloon, "target_bytes") < memory->requested;
 }
 
 // Replaces *balloon until it has statistics that the guest sent after `since_ns`. Returns whether
@@ -218,8 +224,7 @@ int live_resize_plan(struct live_resize *resize, struct control_client *machine,
         return -err->code;
     live_resize_observe(&resize->cpus, json_object_get(status, "cpus"), now->cpus);
     live_resize_observe(&resize->memory, json_object_get(status, "memory"), now->memory);
-    resize->memory.ballooned =
-        json_field_number(balloon, "size_bytes") - json_field_number(balloon, "current_bytes");
+    resize->memory.ballooned = live_resize_ballooned(balloon, "current_bytes");
     if (resize->cpus.wanted)
         live_resize_plan_cpus(&resize->cpus, resize->name, &now->boot_size, status);
     if (resize->memory.wanted)
@@ -331,84 +336,86 @@ int live_resize_request(struct control_client *machine, uint64_t cpus, uint64_t 
 
 // ---- waiting for the guest ----
 
-// Leaves the guest `bytes` of its memory, or all of it if it has less.
-static int live_resize_set_balloon(struct control_client *machine, uint64_t bytes,
-                                   struct error *err)
+// Returns how many bytes the balloon should hold.
+static uint64_t live_resize_choose_balloon(const struct live_resize *resize, const json_t *balloon)
+{
+    const struct size_change *memory = &resize->memory;
+    const uint64_t needed = resize->needs_balloon ? memory->boot - memory->wanted : 0;
+    const uint64_t asked = live_resize_ballooned(balloon, "target_bytes");
+    // Growth returns the balloon's memory even if the rest is deferred, except in a paused machine.
+    if (!memory->deferred.code || (memory->wanted >= memory->previous && !resize->is_paused))
+        return needed;
+    // Any other deferred change only stops an inflation that would go beyond the wanted size.
+    return asked > needed ? MIN(asked, live_resize_ballooned(balloon, "current_bytes")) : asked;
+}
+
+// Sets the balloon's target, and stores how much it should hold in *bytes.
+static int live_resize_set_balloon(const struct live_resize *resize, struct control_client *machine,
+                                   uint64_t *bytes, struct error *err)
 {
     json_auto_t *balloon = NULL;
-    uint64_t size = UINT64_MAX;
+    uint64_t size = 0;
     int r = 0;
-    // The machine rejects a size that it no longer has, so try again if a block was just unplugged.
+    // The target is relative to the plugged memory, so set it again if that has changed meanwhile.
     for (unsigned attempts = 100; attempts--;) {
         if (live_resize_ask(machine, "balloon", &balloon, err))
             return -err->code;
-        const uint64_t possible = MIN(bytes, json_field_number(balloon, "size_bytes"));
-        if (possible == json_field_number(balloon, "target_bytes"))
+        if (!size)
+            *bytes = live_resize_choose_balloon(resize, balloon);
+        if (*bytes == live_resize_ballooned(balloon, "target_bytes"))
             return 0;
-        if (possible >= size)
+        if (r && size == json_field_number(balloon, "size_bytes"))
             break;
-        size = possible;
-        r = control_client_call(machine, "balloon", json_pack("{s:I}", "size", (json_int_t)size),
-                                NULL, 0, ACCESS_TIMEOUT_MS, NULL, err);
-        if (!r)
-            break;
+        size = json_field_number(balloon, "size_bytes");
+        json_t *params = json_pack("{s:I}", "size", (json_int_t)(size - *bytes));
+        r = control_client_call(machine, "balloon", params, NULL, 0, ACCESS_TIMEOUT_MS, NULL, err);
     }
     return r;
+}
+
+static int live_resize_fail_replaced(const struct live_resize *resize, struct error *err)
+{
+    return error_set(err, ECANCELED,
+                     "another request changed the size of '%s' before this one finished. To check "
+                     "the result, run: ferry info %s",
+                     resize->name, resize->name);
 }
 
 // Polls, because the connection belongs to the caller, who may not want events on it.
 static int live_resize_await(const struct live_resize *resize, struct control_client *machine,
                              const struct size_change *change, uint64_t *actual, struct error *err)
 {
-    json_auto_t *status = NULL;
+    json_auto_t *status = NULL, *balloon = NULL;
     struct retry retry = resize->retry;
     const char *resource = change == &resize->memory ? "memory" : "cpus";
-    bool was_requested = !resize->is_unsent;
+    bool is_requested = !resize->is_unsent || !change->target, is_waiting;
+    uint64_t ballooned = 0;
     *actual = change->previous;
-    while (change->target) {
-        if (live_resize_ask(machine, "resize", &status, err))
-            return -err->code;
-        *actual = live_resize_actual(status, resource);
-        const bool is_requested =
-            json_field_number(json_object_get(status, resource), "requested") == change->target;
-        if (was_requested && !is_requested)
-            return error_set(err, ECANCELED,
-                             "another request changed the size of '%s' before this one finished. "
-                             "To check the result, run: ferry info %s",
-                             resize->name, resize->name);
-        was_requested = is_requested;
-        if (*actual == change->target || (change->deferred.code && *actual < change->target) ||
-            !retry_pause(&retry))
-            break;
-    }
+    do {
+        if (change->target) {
+            if (live_resize_ask(machine, "resize", &status, err))
+                return -err->code;
+            *actual = live_resize_actual(status, resource);
+            if (json_field_number(json_object_get(status, resource), "requested") == change->target)
+                is_requested = true;
+            else if (is_requested)
+                return live_resize_fail_replaced(resize, err);
+        }
+        // A deferred change only waits for the memory that it can unplug.
+        is_waiting = change->target && *actual > change->target;
+        // A new size empties the balloon. Inflate it last, or its pages may pin the added blocks.
+        if (change == &resize->memory && resize->has_balloon && is_requested &&
+            !(resize->needs_balloon && is_waiting)) {
+            if ((!balloon && live_resize_set_balloon(resize, machine, &ballooned, err)) ||
+                live_resize_ask(machine, "balloon", &balloon, err))
+                return -err->code;
+            if (live_resize_ballooned(balloon, "target_bytes") != ballooned)
+                return live_resize_fail_replaced(resize, err);
+            *actual = json_field_number(balloon, "current_bytes");
+        }
+        is_waiting |= !change->deferred.code && change->wanted && *actual != change->wanted;
+    } while (is_waiting && retry_pause(&retry));
     return 0;
-}
-
-static int live_resize_await_memory(const struct live_resize *resize,
-                                    struct control_client *machine, uint64_t *actual,
-                                    struct error *err)
-{
-    const struct size_change *memory = &resize->memory;
-    json_auto_t *balloon = NULL;
-    struct retry retry = resize->retry;
-    // Growth returns the balloon's memory even if the rest is deferred, except in a paused machine.
-    // For an unplug, the machine has already done so.
-    const bool deflates = memory->wanted >= memory->previous && !resize->is_paused;
-    if ((resize->has_balloon && deflates && live_resize_set_balloon(machine, UINT64_MAX, err)) ||
-        live_resize_await(resize, machine, memory, actual, err))
-        return -err->code;
-    if (!resize->has_balloon)
-        return 0;
-    // A deferred shrink leaves the balloon alone, unless it's only waiting for the driver to load.
-    const bool inflates = resize->needs_balloon && (!memory->target || *actual == memory->target) &&
-                          (!memory->deferred.code || memory->deferred.code == ENODEV);
-    int r = inflates ? live_resize_set_balloon(machine, memory->wanted, err) : 0;
-    while (!r && !(r = live_resize_ask(machine, "balloon", &balloon, err))) {
-        *actual = json_field_number(balloon, "current_bytes");
-        if (*actual == memory->wanted || memory->deferred.code || !retry_pause(&retry))
-            break;
-    }
-    return r;
 }
 
 // Returns the outcome for one resource, of which the machine has provided `actual`. Whatever the
@@ -440,7 +447,7 @@ int live_resize_finish(struct live_resize *resize, struct control_client *machin
     // The guest gets half of the timeout even if its agent, or a cluster's, was slow to respond.
     resize->retry.deadline_ns =
         MAX(resize->retry.deadline_ns, clock_monotonic_ns() + resize->timeout_ns / 2);
-    if (live_resize_await_memory(resize, machine, &memory, err) ||
+    if (live_resize_await(resize, machine, &resize->memory, &memory, err) ||
         live_resize_await(resize, machine, &resize->cpus, &cpus, err))
         return -err->code;
     json_t *memory_outcome = live_resize_confirm(resize, &resize->memory, memory);

@@ -63,6 +63,6 @@ check "and keeps it when renamed" eval 'ferry rename copy twin && ferry info twi
 check "the record does not prevent its removal" ferry rm --yes twin
 find "$work" "$FERRY_RUNTIME_DIR" -path '*/shop/description.image' -delete
 check "a machine from 0.4.0 shows its base image's current name" has shop '.image == "alias"'
-require "a balloon is inflated" eval 'run squeezed idle --balloon && ferry set squeezed --memory 24M'
+require "a balloon is inflated" eval 'run squeezed idle --balloon && ask squeezed "{\"id\": 1, \"method\": \"balloon\", \"params\": {\"size\": 25165824}}"'
 says "info shows that the guest hasn't reached its target" 0 "*Balloon: *guest has 32 MiB (target: 24 MiB)*" ferry info squeezed
 finish

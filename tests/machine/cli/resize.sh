@@ -110,6 +110,24 @@ require "a busy guest has reserved much of its boot memory" eval 'run reserved "
 says "which isn't mistaken for offline memory" 0 "*next start*only has 42 MiB available*" ferry set reserved --memory 256M
 ferry kill reserved >/dev/null
 
+balloon_takes() { info "$1" ".balloon | .size_bytes - .target_bytes == $2 * 1048576"; }
+require "a guest with a balloon keeps its added memory" eval 'run both "memory keep=1 total=32M" --balloon --max-memory 1G &&
+    await info both .balloon.driver && ferry set both --memory 160M'
+says "so a shrink below the boot size has to be repeated" 1 "*stop at its boot size until you repeat*" \
+    ferry set both --memory 24M --timeout 10ms
+check "because the balloon could pin that memory" balloon_takes both 0
+require "a reset unplugs it" eval 'ferry reset both && await info both ".size.memory.actual == 32 * 1048576 and .balloon.driver"'
+replace_later() { await balloon_takes both 12 >/dev/null && ferry set both --memory 32M >/dev/null; }
+replace_later &
+says "the boot size replaces an unfinished inflation" 1 "*another request changed*" ferry set both --memory 20M --timeout 30s
+wait $!
+check "and empties the balloon" balloon_takes both 0
+ferry kill both >/dev/null
+require "a guest hasn't loaded its balloon driver" run booting idle --balloon
+says "so a shrink is deferred" 0 "*next start*no balloon driver*" ferry set booting --memory 24M
+check "and isn't applied when the driver loads" balloon_takes booting 0
+ferry kill booting >/dev/null
+
 require "a guest has 16 MiB to spare" run busy "balloon size=16M available=1" --balloon --memory 64M
 await info busy .balloon.statistics.available_bytes
 says "so it isn't asked for more" 0 "*next start*only has 16 MiB available*" ferry set busy --memory 40M
@@ -120,6 +138,9 @@ says "a deferred change reports the ballooned size" 0 "52 null" \
 says "and then the rest" 0 "*effective now" ferry set busy --memory 48M
 ferry balloon busy 32M >/dev/null
 says "an excessive request can be relaxed" 1 "*40 MiB: saved, but still in progress*" ferry set busy --memory 40M --timeout 10ms
+ferry pause busy >/dev/null
+says "the boot size is deferred while the machine is paused" 0 "*next start*paused" ferry set busy --memory 64M
+check "but stops the inflation" balloon_takes busy 16
 require "a ballooned machine can grow" eval 'run soft "balloon size=16M keep=1" --balloon --memory 64M --resizable && ferry balloon soft 48M'
 ask soft '{"id": 1, "method": "resize", "params": {"memory": 201326592}}' >/dev/null # as a cluster's agent does after a restore
 check "which empties the balloon" info soft '.balloon.target_bytes == .balloon.size_bytes'

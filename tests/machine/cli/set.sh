@@ -19,6 +19,7 @@ ferry pause small >/dev/null
 says "unless the machine is paused" 0 "*next start*paused" ferry set small --memory 20M
 says "which leaves the balloon alone" 0 "*target: 28 MiB*" ferry balloon small
 ferry rm --force small >/dev/null
+ask web '{"id": 1, "method": "balloon", "params": {"size": 25165824}}' >/dev/null
 says "more than at the start doesn't" 0 "web: memory 48 MiB: effective at the next start*fixed size*" ferry set web --memory 48M
 says "but the guest gets back what the balloon has taken" 0 "*target: 32 MiB*" ferry balloon web
 says "CPU time" 0 "web: CPU settings changed: effective now" ferry set web --cpu-weight 200 --cpu-cap 50%
