@@ -17,6 +17,7 @@
 enum {
     PAGE = 200,
     LOAD_SECONDS = 600,
+    RESIZE_MS = 180000, // longer than vm.set can wait for a machine's agent and its guest
 };
 
 // ---- what has become of an operation ----
@@ -248,6 +249,11 @@ struct operation_status operation_check(const struct record_view *view,
         struct operation_status status = operations_say(operation->state, "%s", operation->reason);
         status.has_cut_power = operation->has_cut_power;
         return status;
+    }
+    if (strcmp(method, "vm.set") == 0) { // the call stores its own outcome, unless ferryd stops
+        const bool is_abandoned = view->time_ms > operation->begun_ms + RESIZE_MS;
+        return operations_say(is_abandoned ? OPERATION_FAILED : OPERATION_RUNNING, "%s",
+                              operation->reason);
     }
     if (strcmp(method, "cluster.drain") == 0)
         return check_drain(view, operation);

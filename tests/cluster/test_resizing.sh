@@ -77,10 +77,12 @@ has_settled() { machine_runs_with acme/web '.description.cpus == 3' && on 1 info
 check "the previous size withdraws a shrink" has_settled
 shrink_once() { on 1 cluster api vm.set name=acme/web "revision=$revision" 'next={"cpus":1}' live=true request=order-6; }
 revision=$(machine_field acme/web revision)
+operation_state() { on 1 cluster api operation.show "id=$1" --format json | jq -r '"\(.state) \(.ended_ms > 0)"'; }
 # This time, don't wait for the request to reach the machine.
 withdraw_early() {
     await machine_runs_with acme/web '.next.cpus == 1' >/dev/null || return
     shrink_once >"$work/early" 2>&1
+    operation_state order-6 >"$work/state"
     quiet on 1 set acme/web --cpus 3
 }
 withdraw_early &
@@ -88,6 +90,8 @@ says "a request with an ID is superseded" 1 "*another request changed*" shrink_o
 wait $!
 says "a retry during its wait didn't succeed" 0 "*hasn't confirmed*" cat "$work/early"
 says "and a later one receives its error" 1 "*another request changed*" shrink_once
+says "its operation was running during the wait" 0 "running false" cat "$work/state"
+says "and then failed" 0 "failed true" operation_state order-6
 quiet on 1 set acme/web --cpus 1 --timeout 100ms 2>/dev/null
 require "another shrink is unfinished" await is_shrinking
 quiet on 1 set acme/web --host h1
@@ -101,6 +105,7 @@ grow_once() {
 revision=$(machine_field acme/web revision)
 says "a request with an ID has an outcome" 0 "3 to 4" grow_once
 says "which a retry receives as well" 0 "3 to 4" grow_once
+says "and its operation is done" 0 "done true" operation_state order-7
 waiting=
 for _ in 1 2 3 4; do
     on 1 set acme/web --cpus 1 --timeout 60s >/dev/null 2>&1 &

@@ -139,6 +139,22 @@ START_TEST(test_machine_that_was_on_the_target_keeps_its_memory)
 }
 END_TEST
 
+START_TEST(test_abandoned_resize_fails)
+{
+    const struct operation_record operation = {
+        .uuid = "u", .method = "vm.set", .begun_ms = 1000, .reason = "unconfirmed"};
+    struct record_view view;
+    make_view(&view, &(struct situation){RUNS, ON_A});
+    view.time_ms = operation.begun_ms + 60000;
+    ck_assert_int_eq(operation_check(&view, &operation).state, OPERATION_RUNNING);
+    view.time_ms = operation.begun_ms + 600000;
+    const struct operation_status status = operation_check(&view, &operation);
+    ck_assert_int_eq(status.state, OPERATION_FAILED);
+    ck_assert_str_eq(status.text, "unconfirmed");
+    record_view_free(&view);
+}
+END_TEST
+
 START_TEST(test_machine_is_gone)
 {
     struct record_view view;
@@ -170,6 +186,7 @@ int main(void)
     tcase_add_loop_test(tcase, test_state_follows_from_records, 0,
                         sizeof(cases) / sizeof(cases[0]));
     tcase_add_test(tcase, test_machine_that_was_on_the_target_keeps_its_memory);
+    tcase_add_test(tcase, test_abandoned_resize_fails);
     tcase_add_test(tcase, test_machine_is_gone);
     tcase_add_test(tcase, test_long_failure_keeps_its_cause_and_whole_characters);
     suite_add_tcase(suite, tcase);

@@ -160,8 +160,8 @@ int api_operation_add(struct api_call *call, struct change *change)
     }
     read_change(operation, change);
     operation->begun_ms = clock_realtime_ns() / NSEC_PER_MSEC;
-    operation->state = call->method->operation ? OPERATION_RUNNING : OPERATION_DONE;
-    operation->finished_ms = call->method->operation ? 0 : operation->begun_ms;
+    operation->state = call->method->operation || call->resize ? OPERATION_RUNNING : OPERATION_DONE;
+    operation->finished_ms = operation->state == OPERATION_RUNNING ? 0 : operation->begun_ms;
     change_compare(change, RECORD_OPERATION, key_of(call, call->id, key), 0);
     change_put(change, RECORD_OPERATION, key)->operation = *operation;
     return 0;
@@ -177,6 +177,7 @@ void api_operation_update(struct api_call *call)
     free(call->operation.result);
     call->operation.result = api_operation_encode_result(call->result);
     call->operation.state = call->err.code ? OPERATION_FAILED : OPERATION_DONE;
+    call->operation.finished_ms = clock_realtime_ns() / NSEC_PER_MSEC;
     message_format(call->operation.reason, sizeof(call->operation.reason), "%s", call->err.message);
     change_clear(&change);
     change_put(&change, RECORD_OPERATION, key_of(call, call->id, key))->operation = call->operation;
