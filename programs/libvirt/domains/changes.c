@@ -15,6 +15,7 @@
 #include "vmm/layout.h"
 
 enum { BOTH = DOMAIN_LIVE | DOMAIN_CONFIG, MAXIMUM = 4, FORCE = 4, RESIZE_IN_BYTES = 1 };
+enum { HOTPLUGGABLE = 16 }; // has no effect, because all vCPUs but the first can be removed
 
 // Completes call->flags with those that the procedure implies. Without any, the current state is
 // meant.
@@ -486,7 +487,8 @@ const struct libvirt_procedure libvirt_change_procedures[] = {
     {32, "DomainSetVcpus", "Du", .on_domain = change_cpus, DOMAIN_EDITS, .variant = DOMAIN_LIVE,
      .note = "fails unless the guest releases the vCPUs within 30 seconds"},
     {199, "DomainSetVcpusFlags", "Duf", .on_domain = change_cpus, DOMAIN_EDITS,
-     .flags = BOTH | MAXIMUM, .note = "a saved count above the maximum raises the maximum"},
+     .flags = BOTH | MAXIMUM | HOTPLUGGABLE,
+     .note = "a saved count above the maximum raises the maximum"},
     {265, "DomainGetMetadata", "Duof", .on_domain = change_get_label, .flags = BOTH},
     {264, "DomainSetMetadata", "Duooof", .on_domain = change_set_label, DOMAIN_EDITS, .flags = BOTH,
      .note = "shared by the live and saved configurations"},

@@ -11,6 +11,7 @@ await has_printed web online=1
 check "it grows" eval 'virsh setvcpus web 3 --live && await has_printed web online=3'
 says "without changing its definition" 0 "4 4 1 3 " counts
 says "the XML has both counts" 0 "*current='3'>4</vcpu>*" virsh dumpxml web
+check "--hotpluggable is accepted" virsh setvcpus web 3 --live --hotpluggable
 says "the maximum applies" 1 "*maximum of 4 CPUs*" virsh setvcpus web 5 --live --config
 check "its memory is saved and restored" eval 'virsh managedsave web && virsh start web'
 says "with the same counts" 0 "4 4 1 3 " counts
