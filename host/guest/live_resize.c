@@ -316,7 +316,9 @@ int live_resize_request(struct control_client *machine, uint64_t cpus, uint64_t 
         control_client_call(machine, "resize", NULL, NULL, 0, timeout_ms, &status, err))
         return -err->code;
     const uint64_t plugged = live_resize_actual(status, "memory");
-    if (memory > plugged &&
+    // Lowering an unfinished request must work even if the host is short of memory.
+    const uint64_t requested = json_field_number(json_object_get(status, "memory"), "requested");
+    if (memory > plugged && memory >= requested &&
         host_memory_check(&config.tuning, memory - plugged, "the machine needs another", err))
         return -err->code;
     json_t *params = json_pack("{s:o*, s:o*}", "cpus", cpus ? json_integer((json_int_t)cpus) : NULL,
@@ -346,7 +348,9 @@ static uint64_t live_resize_choose_balloon(const struct live_resize *resize, con
     if (!memory->deferred.code || (memory->wanted >= memory->previous && !resize->is_paused))
         return needed;
     // Any other deferred change only stops an inflation that would go beyond the wanted size.
-    return asked > needed ? MIN(asked, live_resize_ballooned(balloon, "current_bytes")) : asked;
+    return json_field_number(balloon, "target_bytes") < memory->wanted
+               ? MIN(asked, live_resize_ballooned(balloon, "current_bytes"))
+               : asked;
 }
 
 // Sets the balloon's target, and stores how much it should hold in *bytes.
@@ -401,7 +405,7 @@ static int live_resize_await(const struct live_resize *resize, struct control_cl
             else if (is_requested)
                 return live_resize_fail_replaced(resize, err);
         }
-        // A deferred change only waits for the memory that it can unplug.
+        // A deferred change waits for unplugging, but not for growth.
         is_waiting = change->target && *actual > change->target;
         // A new size empties the balloon. Inflate it last, or its pages may pin the added blocks.
         if (change == &resize->memory && resize->has_balloon && is_requested &&

@@ -127,7 +127,8 @@ int set_size_report(const struct set_options *o, const char *name, json_t *outco
                                 report, &shortfall);
     if (!*shortfall.message)
         return 0;
-    if (json_field_flag(json_object_get(outcome, "memory"), "ballooned"))
+    const json_t *memory = json_object_get(outcome, "memory");
+    if (json_field_flag(memory, "ballooned") && !json_field_flag(memory, "reached"))
         error_append(&shortfall,
                      "If added memory is still plugged, the guest will stop at its boot "
                      "size until you repeat the command");

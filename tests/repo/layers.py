@@ -266,6 +266,7 @@ OTHER_FORMATS = {
     "cluster/worker/cluster_disk.c": "disks",
     "cluster/worker/cluster_inventory.c": "disks",
     "host/backups/backup_make.c": "disks",
+    "host/guest/live_resize.c": "boot",
     "host/images/import/import_machine.c": "disks nets",
     "host/images/import/vagrant_box.c": "disks",
     "host/images/store_names.c": "disks",

@@ -299,13 +299,13 @@ static int change_resize_disk(struct libvirt_call *call, struct domain *domain)
 }
 
 // libvirt's clients can't show a warning, so added memory that the guest leaves offline is an
-// error. `before` is the result of live_resize_read_guest_memory() before the request.
-static int change_await_online(struct libvirt_call *call, struct domain *domain, uint64_t before)
+// error. `expected` is what live_resize_read_guest_memory() returns once it's all online.
+static int change_await_online(struct libvirt_call *call, struct domain *domain, uint64_t expected)
 {
     struct retry retry = retry_begin(ACCESS_TIMEOUT_MS, 100);
     do {
         const uint64_t total = live_resize_read_guest_memory(domain->client);
-        if (!total || total > before + MEMORY_BLOCK_SIZE / 2) // without statistics, we can't tell
+        if (!total || total + MEMORY_BLOCK_SIZE / 2 > expected) // without statistics, we can't tell
             return 0;
     } while (retry_pause(&retry));
     return error_set(call->err, ETIMEDOUT,
@@ -332,10 +332,9 @@ static int change_live_size(struct libvirt_call *call, struct domain *domain,
         return libvirt_fail(call, LIBVIRT_WRONG_STATE, "cannot change the %s: %s",
                             is_cpus ? "vCPU count" : "memory size", change->deferred.message);
     live_resize_begin(resize);
-    // Only new blocks can be measured, because earlier requests' blocks may already be in the
-    // total.
-    const bool measures =
-        !is_cpus && !resize->has_agent && change->target > MAX(change->previous, change->requested);
+    // Only new blocks can be measured, because earlier ones may already be in the total.
+    const uint64_t earlier = MAX(change->previous, change->requested);
+    const bool measures = !is_cpus && !resize->has_agent && change->target > earlier;
     const uint64_t before = measures ? live_resize_read_guest_memory(domain->client) : 0;
     if (live_resize_request(domain->client, resize->cpus.target, resize->memory.target,
                             ACCESS_TIMEOUT_MS, call->err) ||
@@ -344,7 +343,7 @@ static int change_live_size(struct libvirt_call *call, struct domain *domain,
     const json_t *result = json_object_get(outcome, is_cpus ? "cpus" : "memory");
     const uint64_t actual = json_field_number(result, "actual");
     if (json_field_flag(result, "reached"))
-        return before ? change_await_online(call, domain, before) : 0;
+        return before ? change_await_online(call, domain, before + change->target - earlier) : 0;
     return error_set(
         call->err, ETIMEDOUT, "timed out waiting for the guest, which still has %llu %s",
         (unsigned long long)(is_cpus ? actual : actual >> 20), is_cpus ? "vCPUs" : "MiB");

@@ -84,6 +84,12 @@ says "growth is deferred if the host is short of memory" 0 "*next start*safety m
 check "but still withdraws the shrink" info greedy '.size.memory.requested == 160 * 1048576'
 ferry kill greedy >/dev/null
 
+require "a guest is slow to grow" eval 'run late "memory stall=1" --max-memory 1G && await info late .size.memory.driver &&
+    not ferry set late --memory 416M --timeout 10ms'
+FERRY_RAM_MARGIN=1024T ferry set late --memory 288M --timeout 10ms >/dev/null 2>&1
+check "its request can be lowered while the host is short of memory" info late '.size.memory.requested == 288 * 1048576'
+ferry kill late >/dev/null
+
 require "a guest doesn't plug the memory that it's offered" eval 'run slow "memory stall=1 total=32M used=30M" --balloon --max-memory 1G &&
     await info slow .balloon.driver && not ferry set slow --memory 288M --timeout 10ms'
 says "ferry info shows its actual size" 0 "*Memory: *32 MiB?Maximum:*Requested: 1 CPU, 288 MiB*" ferry info slow
@@ -125,7 +131,7 @@ check "and empties the balloon" balloon_takes both 0
 ferry kill both >/dev/null
 require "a guest hasn't loaded its balloon driver" run booting idle --balloon
 says "so a shrink is deferred" 0 "*next start*no balloon driver*" ferry set booting --memory 24M
-check "and isn't applied when the driver loads" balloon_takes booting 0
+check "and leaves the balloon's target alone" balloon_takes booting 0
 ferry kill booting >/dev/null
 
 require "a guest has 16 MiB to spare" run busy "balloon size=16M available=1" --balloon --memory 64M
