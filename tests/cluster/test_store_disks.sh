@@ -13,7 +13,7 @@ require "a cluster of three comes up" cluster_start 3
 alive() {
     kill -0 "$(member_pid "$1")" 2>/dev/null
 }
-gone() {
+member_is_gone() {
     ! alive "$1"
 }
 store_works() {
@@ -37,7 +37,7 @@ history_end "a hung disk"
 one=$(leader)
 echo fail >"$work/disk$one"
 store_works 1
-check "a member whose disk fails stops" await gone "$one"
+check "a member whose disk fails stops" await member_is_gone "$one"
 rm "$work/disk$one"
 check "the others go on" await store_works 2
 member_start "$one"
@@ -95,16 +95,16 @@ find "$work/data$one" -type f -delete
 cp -a "$work/older/." "$work/data$one"
 await leads "$other"
 member_start "$one"
-check "a member with an older copy of its disk stops" await gone "$one"
+check "a member with an older copy of its disk stops" await member_is_gone "$one"
 check "and says what to do" grep -q "lost entries.*ferry cluster store members remove $id.*rejoin" "$work/log$one"
 member_start "$one"
-check "it doesn't start again" await gone "$one"
+check "it doesn't start again" await member_is_gone "$one"
 check "and says why" grep -q "its disk lost data" "$work/log$one"
 
 # A lost disk: nothing comes back under the old id, a new member takes its place.
 find "$work/data$one" -type f -delete
 member_start "$one"
-check "an empty directory doesn't become the old member" await gone "$one"
+check "an empty directory doesn't become the old member" await member_is_gone "$one"
 store members remove "$id"
 cluster_join "$one"
 check "a new one joins in its place" await voters_are 3

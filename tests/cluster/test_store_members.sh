@@ -35,7 +35,7 @@ done
 
 network_add 4
 network_add 5
-gone() {
+member_is_gone() {
     ! kill -0 "$(member_pid "$1")" 2>/dev/null
 }
 
@@ -46,8 +46,8 @@ cluster_join 5
 check "two more join while clients work" await voters_are 5
 store members remove m1 m2
 check "two are removed in one step" await voters_are 3
-check "a removed member ends by itself" await gone 1
-check "and so does the other" await gone 2
+check "a removed member ends by itself" await member_is_gone 1
+check "and so does the other" await member_is_gone 2
 rm -rf "$work/data1" "$work/data2"
 cluster_join 1
 cluster_join 2
@@ -137,7 +137,7 @@ check "and are used when it has come" await version_is 2
 export FERRY_TEST_COMMANDS=1
 member_kill 5
 member_start 5
-check "a member that is too old says so and stops" await gone 5
+check "a member that is too old says so and stops" await member_is_gone 5
 check "in words" grep -q "same version as the other members" "$work/log5"
 unset FERRY_TEST_COMMANDS
 finish

@@ -134,8 +134,6 @@ nothing_left() {
     ls -a "$work/$1/$2"
     return 1
 }
-# A dying process keeps its files and their locks until the last of its threads has exited.
-gone() { ! grep -qs '^State:.[^ZX]' "/proc/$1"/task/*/status; }
 stopped() { grep -q '^State:.*T' "/proc/$1/status"; }
 phase() { at "$1" ferry migrate "$2" --status --format json | jq -r .phase; }
 phase_is() { [ "$(phase "$1" "$2")" = "$3" ]; }

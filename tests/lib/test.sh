@@ -188,6 +188,11 @@ await() {
     done
 }
 
+# A dying process keeps its files and their locks until the last of its threads has exited.
+gone() { ! grep -qs '^State:.[^ZX]' "/proc/$1"/task/*/status; }
+# kill_and_await PID: use this instead of `kill -KILL` if the next step needs the process's locks or ports.
+kill_and_await() { kill -KILL "$1" && await gone "$1"; }
+
 # ---- the end ----
 
 at_exit() { test_cleanup="$1

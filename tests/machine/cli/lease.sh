@@ -37,7 +37,6 @@ ram_of() {
 digest_of() { ram_of "$1" | sha256sum; }
 digest() { digest_of "$(pid "$1")"; }
 stopped_as() { [ "$(ferry ps -a --format json | jq -r --arg name "$1" '.[] | select(.name == $name) | .reason')" = "$2" ]; }
-gone() { ! kill -0 "$1" 2>/dev/null; }
 stopped() { grep -q '^State:.*T' "/proc/$1/status"; }
 locked() { ! run other hello --disk "$1" --force >/dev/null 2>&1; }
 

@@ -14,7 +14,6 @@ lease() { echo "uuid=$uuid,epoch=$1,deadline=$(($(now) + $2 * 1000000))$3"; }
 pid() { ferry ps --format json | jq -r --arg name "$1" '.[] | select(.name == $name) | .pid'; }
 reason() { ferry ps -a --format json | jq -r --arg name "$1" '.[] | select(.name == $name) | .reason'; }
 stopped_as() { [ "$(reason "$1")" = "$2" ]; }
-gone() { ! kill -0 "$1" 2>/dev/null; }
 
 storage=$work/storage SANLOCK_PRIVILEGED=0
 export SANLOCK_PRIVILEGED SANLOCK_RUN_DIR

@@ -12,7 +12,7 @@ serve() { # ARGUMENT...
     nbdkit --unix "$work/nbd" --pidfile "$work/nbd.pid" "$@"
 }
 end_server() {
-    [ -s "$work/nbd.pid" ] && kill -KILL "$(cat "$work/nbd.pid")" # TERM would wait for its clients
+    [ -s "$work/nbd.pid" ] && kill_and_await "$(cat "$work/nbd.pid")" # TERM would wait for its clients
     rm -f "$work/nbd.pid"
 }
 helpers=

@@ -6,9 +6,8 @@
 if ! command -v nbdkit >/dev/null || ! command -v openssl >/dev/null; then
     skip_all "NBD over TLS" "nbdkit or openssl isn't there (scripts/setup test)"
 fi
-port_is_free() { [ -z "$(ss -Hltn "sport = :$port")" ]; }
 end_server() {
-    [ -s "$work/nbd.pid" ] && kill -KILL "$(cat "$work/nbd.pid")" && await port_is_free # the next server uses the same port
+    [ -s "$work/nbd.pid" ] && kill_and_await "$(cat "$work/nbd.pid")" # the next server uses the same port
     rm -f "$work/nbd.pid"
 }
 at_exit 'end_server'

@@ -115,8 +115,7 @@ before=$(ferry logs user | tr -d '\r' | sed -n 's/.*echo received=\([0-9]*\).*/\
 check "and the port leads to the guest again" await more
 engine=$(engine_of_port)
 ferry kill user >/dev/null
-gone() { ! kill -0 "$engine" 2>/dev/null; }
-check "the engine ends with the machine" await gone
+check "the engine ends with the machine" await gone "$engine"
 # What a guest reaches and what not: user_net.sh.
 net ask "mode=rtt peer=127.0.0.1 port=$port seconds=1 lost=1000" user >/dev/null
 refused() { says_log ask "blocked guest access to 127.0.0.1"; }

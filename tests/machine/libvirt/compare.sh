@@ -39,7 +39,7 @@ is_same() {
 
 libvirtd_serve
 run_commands qemu qcow2 >/dev/null
-kill -KILL "$libvirtd"
+kill_and_await "$libvirtd"
 libvirt_serve
 run_commands ferry raw >/dev/null
 grep -n '^[!a-z]' $commands >"$work/numbered"
