@@ -6,6 +6,7 @@
 #include "base/units.h"
 #include "devices/virtio/virtio_balloon.h"
 #include "vmm/machine_internal.h"
+#include "vmm/machine_migration.h"
 #include "vmm/machine_plugged_memory.h"
 
 static void machine_balloon_on_changed(void *opaque)
@@ -31,7 +32,7 @@ bool machine_has_balloon(const struct machine *m)
     return m->balloon != NULL;
 }
 
-int machine_balloon_set(struct machine *m, uint64_t bytes, struct error *err)
+static int machine_balloon_check(const struct machine *m, uint64_t bytes, struct error *err)
 {
     char text[32];
     uint64_t size = machine_plugged_memory_total(m);
@@ -43,8 +44,35 @@ int machine_balloon_set(struct machine *m, uint64_t bytes, struct error *err)
                          units_format_size(size, text, sizeof(text)));
     if (bytes % GUEST_PAGE_SIZE)
         return error_set(err, EINVAL, "the size must be a multiple of 4 KiB");
-    virtio_balloon_set_target(m->balloon, size - bytes);
     return 0;
+}
+
+int machine_balloon_set(struct machine *m, uint64_t bytes, struct error *err)
+{
+    const int r = machine_balloon_check(m, bytes, err);
+    if (!r)
+        virtio_balloon_set_target(m->balloon, machine_plugged_memory_total(m) - bytes);
+    return r;
+}
+
+int machine_balloon_reclaim(struct machine *m, uint64_t bytes, struct error *err)
+{
+    struct virtio_balloon_status status;
+    if (machine_balloon_check(m, bytes, err))
+        return -err->code;
+    virtio_balloon_status(m->balloon, &status);
+    if (bytes > status.target && machine_plugged_memory_is_shrinking(m))
+        virtio_balloon_queue_target(m->balloon, bytes);
+    else
+        virtio_balloon_set_target(m->balloon, bytes);
+    return 0;
+}
+
+void machine_balloon_serve(struct machine *m)
+{
+    const uint64_t queued = m->balloon ? virtio_balloon_queued_target(m->balloon) : 0;
+    if (queued && !machine_is_held(m) && !machine_plugged_memory_is_shrinking(m))
+        virtio_balloon_set_target(m->balloon, queued);
 }
 
 bool machine_balloon_request_statistics(struct machine *m)
@@ -93,10 +121,11 @@ json_t *machine_balloon_status(struct machine *m)
     uint64_t target = status.target < size ? status.target : size;
     const bool has_age = status.known || (status.gives_statistics && !status.statistics_count);
     uint64_t age = has_age ? clock_monotonic_ns() - status.statistics_ns : 0;
-    return json_pack("{s:I, s:I, s:I, s:b, s:b, s:I, s:I, s:o, s:I}", "size_bytes",
-                     (json_int_t)size, "target_bytes", (json_int_t)(size - target), "current_bytes",
-                     (json_int_t)(size - actual), "driver", status.driver, "reports_free_pages",
-                     status.reports_free_pages, "discarded_bytes", (json_int_t)status.discarded,
-                     "reported_bytes", (json_int_t)status.reported, "statistics",
-                     statistics_object(&status), "statistics_age_ns", (json_int_t)age);
+    return json_pack(
+        "{s:I, s:I, s:I, s:I, s:b, s:b, s:I, s:I, s:o, s:I}", "size_bytes", (json_int_t)size,
+        "target_bytes", (json_int_t)(size - target), "current_bytes", (json_int_t)(size - actual),
+        "queued_bytes", (json_int_t)virtio_balloon_queued_target(m->balloon), "driver",
+        status.driver, "reports_free_pages", status.reports_free_pages, "discarded_bytes",
+        (json_int_t)status.discarded, "reported_bytes", (json_int_t)status.reported, "statistics",
+        statistics_object(&status), "statistics_age_ns", (json_int_t)age);
 }

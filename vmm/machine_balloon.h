@@ -11,6 +11,12 @@
 // Requests that the guest use only `bytes` of its RAM: whole pages, at most the machine's RAM.
 // Returns -ENOTSUP if the machine has no balloon.
 int machine_balloon_set(struct machine *machine, uint64_t bytes, struct error *err);
+// Like machine_balloon_set(), but `bytes` is how much the balloon should hold. If the guest is
+// still unplugging memory, inflation waits for it, because the balloon's pages could pin those
+// blocks.
+int machine_balloon_reclaim(struct machine *machine, uint64_t bytes, struct error *err);
+// Starts an inflation that no longer has to wait.
+void machine_balloon_serve(struct machine *machine);
 // Requests new statistics from the guest. When they arrive, machine_balloon_count() increases, and
 // MACHINE_EVENT_BALLOON follows. Returns false if none will arrive.
 bool machine_balloon_request_statistics(struct machine *machine);

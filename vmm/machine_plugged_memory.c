@@ -88,14 +88,12 @@ static bool plugged_memory_is_busy(const struct machine *m)
 // also need the occasional unplug of their own, such as after kexec.
 static int plugged_memory_may_unplug(struct machine *m, struct error *err)
 {
-    const bool is_requested =
-        guest_memory_plugged_size(&m->ram.memory) > virtio_mem_requested(m->memory_device);
     bool last;
     if (machine_storage_is_slow(m)) {
         m->memory_needs_retry = true;
         return error_set(err, EBUSY, "a disk or shared folder is slow to respond");
     }
-    if ((!is_requested || m->unplug_failed) &&
+    if ((!machine_plugged_memory_is_shrinking(m) || m->unplug_failed) &&
         !log_limit_allows(&m->unplug_limit, clock_monotonic_ns(), &last))
         return error_set(err, EBUSY, "the guest is sending too many requests");
     return 0;
@@ -215,6 +213,12 @@ uint64_t machine_plugged_memory_total(const struct machine *m)
     return machine_config_boot_size(&m->config).memory + guest_memory_plugged_size(&m->ram.memory);
 }
 
+bool machine_plugged_memory_is_shrinking(const struct machine *m)
+{
+    return m->memory_device &&
+           guest_memory_plugged_size(&m->ram.memory) > virtio_mem_requested(m->memory_device);
+}
+
 int machine_plugged_memory_prepare(struct machine *m, uint64_t bytes, struct error *err)
 {
     const struct boot_size boot = machine_config_boot_size(&m->config);
@@ -236,10 +240,11 @@ void machine_plugged_memory_request(struct machine *m, uint64_t bytes)
 {
     if (!m->memory_device)
         return;
+    const uint64_t added = bytes - m->config.boot_size.memory;
     // The balloon holds a fixed amount, which the guest would lose on top of the unplugged blocks.
     // It would also keep a restored guest from growing to its full size.
-    if (m->balloon && bytes != m->config.memory)
+    if (m->balloon && added != virtio_mem_requested(m->memory_device))
         virtio_balloon_set_target(m->balloon, 0);
-    virtio_mem_request(m->memory_device, bytes - m->config.boot_size.memory);
+    virtio_mem_request(m->memory_device, added);
     plugged_memory_update_config(m);
 }

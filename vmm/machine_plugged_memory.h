@@ -26,6 +26,8 @@ int machine_plugged_memory_create_device(struct machine *machine, struct error *
 int machine_plugged_memory_prepare(struct machine *machine, uint64_t bytes, struct error *err);
 // Asks the guest to adopt a total size that was prepared.
 void machine_plugged_memory_request(struct machine *machine, uint64_t bytes);
+// Whether the guest still has blocks that it was asked to unplug.
+bool machine_plugged_memory_is_shrinking(const struct machine *machine);
 // Handles the guest's next request. This may halt the machine briefly.
 void machine_plugged_memory_serve(struct machine *machine);
 // Interrupts a driver that was told to wait, if the machine is no longer busy. Linux would

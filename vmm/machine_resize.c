@@ -7,6 +7,7 @@
 #include "devices/virtio/virtio_mem.h"
 #include "vmm/config/machine_size.h"
 #include "vmm/layout.h"
+#include "vmm/machine_balloon.h"
 #include "vmm/machine_clock.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
@@ -130,6 +131,7 @@ void machine_resize_serve(struct machine *m)
         return;
     machine_resize_serve_ejects(m);
     machine_plugged_memory_retry(m);
+    machine_balloon_serve(m);
     if (atomic_exchange(&m->size_changed, false))
         machine_emit(m, MACHINE_EVENT_RESIZE);
 }

@@ -44,6 +44,7 @@ struct virtio_balloon {
     struct virtqueue_chain chain; // on the I/O thread
     bool buffer_waits;            // the statistics buffer is in the ring. On the I/O thread.
     _Atomic uint64_t discarded, reported;
+    _Atomic uint32_t queued_pages; // a target that the driver can't see yet, or 0
 
     pthread_mutex_t lock; // guards the rest; the innermost lock, so nothing is called under it
     uint64_t statistics_count, statistics_ns, known;
@@ -238,12 +239,13 @@ static void balloon_reset_queue(struct virtio_device *d, unsigned queue)
 }
 
 struct balloon_state {
-    uint32_t num_pages, actual;
+    uint32_t num_pages, actual, queued_pages;
 };
 
 static const struct state_field balloon_fields[] = {
     STATE_FIELD(STATE_U32, struct balloon_state, num_pages),
     STATE_FIELD(STATE_U32, struct balloon_state, actual),
+    STATE_OPTIONAL(STATE_U32, struct balloon_state, queued_pages),
     {.name = NULL},
 };
 
@@ -253,7 +255,8 @@ static const struct state_section balloon_section = {
 static void balloon_save(struct virtio_device *d, struct byte_writer *writer)
 {
     const struct balloon_state state = {.num_pages = bytes_get_u32(d->config + CONFIG_NUM_PAGES),
-                                        .actual = bytes_get_u32(d->config + CONFIG_ACTUAL)};
+                                        .actual = bytes_get_u32(d->config + CONFIG_ACTUAL),
+                                        .queued_pages = balloon_from_virtio(d)->queued_pages};
     state_section_save(&balloon_section, &state, writer);
 }
 
@@ -266,6 +269,7 @@ static int balloon_load(struct virtio_device *d, struct byte_reader *reader, str
         return r;
     bytes_put_u32(d->config + CONFIG_NUM_PAGES, state.num_pages);
     bytes_put_u32(d->config + CONFIG_ACTUAL, state.actual);
+    b->queued_pages = state.queued_pages;
     // The buffer that waits in the ring is read again for its statistics.
     b->buffer_waits = false;
     forget_statistics(b);
@@ -327,7 +331,18 @@ void virtio_balloon_set_target(struct device *device, uint64_t bytes)
     struct virtio_balloon *b = balloon_from_device(device);
     uint8_t pages[4];
     bytes_put_u32(pages, (uint32_t)(bytes >> GUEST_PAGE_SHIFT));
+    b->queued_pages = 0;
     virtio_device_config_change(&b->virtio, CONFIG_NUM_PAGES, pages, sizeof(pages));
+}
+
+void virtio_balloon_queue_target(struct device *device, uint64_t bytes)
+{
+    balloon_from_device(device)->queued_pages = (uint32_t)(bytes >> GUEST_PAGE_SHIFT);
+}
+
+uint64_t virtio_balloon_queued_target(struct device *device)
+{
+    return (uint64_t)balloon_from_device(device)->queued_pages << GUEST_PAGE_SHIFT;
 }
 
 struct ask_call {

@@ -47,8 +47,13 @@ struct virtio_balloon_status {
 
 int virtio_balloon_create(struct device **device, const struct virtio_environment *env,
                           const struct virtio_balloon_options *config, struct error *err);
-// Requests a balloon of that many bytes (whole pages). On the main thread.
+// Requests a balloon of that many bytes (whole pages), and discards any queued target. On the main
+// thread.
 void virtio_balloon_set_target(struct device *device, uint64_t bytes);
+// A queued target is hidden from the driver. The device only stores it, so that it survives resets,
+// migrations and snapshots until the machine sets it. 0 means that there is none.
+void virtio_balloon_queue_target(struct device *device, uint64_t bytes);
+uint64_t virtio_balloon_queued_target(struct device *device);
 // Requests new statistics. When they arrive, statistics_count changes. On the main thread. False if
 // the driver sends none or has not answered the last request.
 bool virtio_balloon_request_statistics(struct device *device);

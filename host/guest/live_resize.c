@@ -40,10 +40,18 @@ static uint64_t live_resize_actual(const json_t *status, const char *resource)
     return json_field_number(json_object_get(status, resource), "actual");
 }
 
-// Returns how many bytes the balloon holds ("current_bytes") or is asked to hold ("target_bytes").
-static uint64_t live_resize_ballooned(const json_t *balloon, const char *key)
+// Returns how many bytes the balloon holds.
+static uint64_t live_resize_ballooned(const json_t *balloon)
 {
-    return json_field_number(balloon, "size_bytes") - json_field_number(balloon, key);
+    return json_field_number(balloon, "size_bytes") - json_field_number(balloon, "current_bytes");
+}
+
+// Returns how many bytes the balloon will hold once all earlier requests have finished.
+static uint64_t live_resize_balloon_goal(const json_t *balloon)
+{
+    return json_field_number(balloon, "queued_bytes")
+               ?: json_field_number(balloon, "size_bytes") -
+                      json_field_number(balloon, "target_bytes");
 }
 
 // ---- planning ----
@@ -117,7 +125,7 @@ static bool live_resize_takes_more(const struct size_change *memory, const json_
     if (memory->wanted >= memory->previous)
         return false;
     return (memory->target && memory->target < memory->requested) ||
-           memory->wanted + live_resize_ballooned(balloon, "target_bytes") < memory->requested;
+           memory->wanted + live_resize_balloon_goal(balloon) < memory->requested;
 }
 
 // Replaces *balloon until it has statistics that the guest sent after `since_ns`. Returns whether
@@ -224,7 +232,7 @@ int live_resize_plan(struct live_resize *resize, struct control_client *machine,
         return -err->code;
     live_resize_observe(&resize->cpus, json_object_get(status, "cpus"), now->cpus);
     live_resize_observe(&resize->memory, json_object_get(status, "memory"), now->memory);
-    resize->memory.ballooned = live_resize_ballooned(balloon, "current_bytes");
+    resize->memory.ballooned = live_resize_ballooned(balloon);
     if (resize->cpus.wanted)
         live_resize_plan_cpus(&resize->cpus, resize->name, &now->boot_size, status);
     if (resize->memory.wanted)
@@ -343,13 +351,13 @@ static uint64_t live_resize_choose_balloon(const struct live_resize *resize, con
 {
     const struct size_change *memory = &resize->memory;
     const uint64_t needed = resize->needs_balloon ? memory->boot - memory->wanted : 0;
-    const uint64_t asked = live_resize_ballooned(balloon, "target_bytes");
+    const uint64_t asked = live_resize_balloon_goal(balloon);
     // Growth returns the balloon's memory even if the rest is deferred, except in a paused machine.
     if (!memory->deferred.code || (memory->wanted >= memory->previous && !resize->is_paused))
         return needed;
     // Any other deferred change only stops an inflation that would go beyond the wanted size.
-    return json_field_number(balloon, "target_bytes") < memory->wanted
-               ? MIN(asked, live_resize_ballooned(balloon, "current_bytes"))
+    return MIN(json_field_number(balloon, "size_bytes"), memory->requested) < memory->wanted + asked
+               ? MIN(asked, live_resize_ballooned(balloon))
                : asked;
 }
 
@@ -358,23 +366,16 @@ static int live_resize_set_balloon(const struct live_resize *resize, struct cont
                                    uint64_t *bytes, struct error *err)
 {
     json_auto_t *balloon = NULL;
-    uint64_t size = 0;
-    int r = 0;
-    // The target is relative to the plugged memory, so set it again if that has changed meanwhile.
-    for (unsigned attempts = 100; attempts--;) {
-        if (live_resize_ask(machine, "balloon", &balloon, err))
-            return -err->code;
-        if (!size)
-            *bytes = live_resize_choose_balloon(resize, balloon);
-        if (*bytes == live_resize_ballooned(balloon, "target_bytes"))
-            return 0;
-        if (r && size == json_field_number(balloon, "size_bytes"))
-            break;
-        size = json_field_number(balloon, "size_bytes");
-        json_t *params = json_pack("{s:I}", "size", (json_int_t)(size - *bytes));
-        r = control_client_call(machine, "balloon", params, NULL, 0, ACCESS_TIMEOUT_MS, NULL, err);
-    }
-    return r;
+    if (live_resize_ask(machine, "balloon", &balloon, err))
+        return -err->code;
+    *bytes = live_resize_choose_balloon(resize, balloon);
+    if (*bytes == live_resize_balloon_goal(balloon))
+        return 0;
+    // 0.4.0 only understands "size", which is equivalent because its memory is fixed.
+    const uint64_t size = json_field_number(balloon, "size_bytes") - *bytes;
+    json_t *params =
+        json_pack("{s:I, s:I}", "reclaim", (json_int_t)*bytes, "size", (json_int_t)size);
+    return control_client_call(machine, "balloon", params, NULL, 0, ACCESS_TIMEOUT_MS, NULL, err);
 }
 
 static int live_resize_fail_replaced(const struct live_resize *resize, struct error *err)
@@ -407,13 +408,12 @@ static int live_resize_await(const struct live_resize *resize, struct control_cl
         }
         // A deferred change waits for unplugging, but not for growth.
         is_waiting = change->target && *actual > change->target;
-        // A new size empties the balloon. Inflate it last, or its pages may pin the added blocks.
-        if (change == &resize->memory && resize->has_balloon && is_requested &&
-            !(resize->needs_balloon && is_waiting)) {
+        // A new size empties the balloon, so the request has to arrive first.
+        if (change == &resize->memory && resize->has_balloon && is_requested) {
             if ((!balloon && live_resize_set_balloon(resize, machine, &ballooned, err)) ||
                 live_resize_ask(machine, "balloon", &balloon, err))
                 return -err->code;
-            if (live_resize_ballooned(balloon, "target_bytes") != ballooned)
+            if (live_resize_balloon_goal(balloon) != ballooned)
                 return live_resize_fail_replaced(resize, err);
             *actual = json_field_number(balloon, "current_bytes");
         }

@@ -127,11 +127,6 @@ int set_size_report(const struct set_options *o, const char *name, json_t *outco
                                 report, &shortfall);
     if (!*shortfall.message)
         return 0;
-    const json_t *memory = json_object_get(outcome, "memory");
-    if (json_field_flag(memory, "ballooned") && !json_field_flag(memory, "reached"))
-        error_append(&shortfall,
-                     "If added memory is still plugged, the guest will stop at its boot "
-                     "size until you repeat the command");
     return error_set(err, ETIMEDOUT,
                      "cannot fully resize '%s': %s. The request is still in effect. To withdraw "
                      "it, set the previous size again. To check its progress, run: ferry info %s",

@@ -265,6 +265,10 @@ int machine_balloon_set(struct machine *machine, uint64_t bytes, struct error *e
     machine->balloon_size = bytes;
     return 0;
 }
+int machine_balloon_reclaim(struct machine *machine, uint64_t bytes, struct error *error)
+{
+    return machine_balloon_set(machine, 1000 - bytes, error);
+}
 bool machine_balloon_request_statistics(struct machine *machine)
 {
     return machine->answers;
@@ -525,6 +529,10 @@ START_TEST(machine_balloon)
     expect_error(fd, "2", "invalid-params");
     send_text(fd, "{\"id\": 3, \"method\": \"balloon\", \"params\": {\"size\": 1001}}\n");
     expect_error(fd, "3", "invalid-params");
+    send_text(fd, "{\"id\": 8, \"method\": \"balloon\", \"params\": {\"size\": 700, "
+                  "\"reclaim\": 400}}\n");
+    expect_line(fd, "{\"id\": 8, \"result\": {\"current_bytes\": 600, \"target_bytes\": 9, "
+                    "\"count\": 0}}");
     send_text(fd, "{\"id\": 4, \"method\": \"balloon\", \"params\": {\"size\": 700}}\n");
     expect_line(fd, "{\"id\": 4, \"result\": {\"current_bytes\": 700, \"target_bytes\": 9, "
                     "\"count\": 0}}");

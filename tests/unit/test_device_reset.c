@@ -29,6 +29,7 @@ static const struct {
     // The host's settings, and what it has for the guest.
     {"virtio-net.status", ANY_RESET}, // the cable
     {"virtio-balloon.num_pages", ANY_RESET},
+    {"virtio-balloon.queued_pages", ANY_RESET},
     {"virtio-mem.requested", ANY_RESET},
     {"virtio-vsock.guest_cid", ANY_RESET},
     {"virtio-console.input", ANY_RESET},

@@ -62,23 +62,27 @@ void control_balloon_changed(struct control_balloon *b)
         uv_timer_start(&b->pause, on_pause_over, EVENT_PAUSE_MS, 0);
 }
 
-// The method "balloon": {"size": BYTES} sets how much RAM the guest should use. Without "size", it
-// only returns the status.
+// The method "balloon": {"size": BYTES} sets how much RAM the guest should use, and
+// {"reclaim": BYTES} sets how much the balloon should hold. Otherwise, it only returns the status.
 static void balloon(void *opaque, struct control_request *request, json_t *params)
 {
     struct control_balloon *b = opaque;
     struct error err = {0};
-    const json_t *size = json_object_get(params, "size");
+    const json_t *reclaim = json_object_get(params, "reclaim");
+    const json_t *size = reclaim ?: json_object_get(params, "size");
     if (!machine_has_balloon(b->machine)) {
         control_request_fail(request, "not-supported",
                              "the machine has no balloon device. Start it with --balloon");
         return;
     }
     if (size && (!json_is_integer(size) || json_integer_value(size) < 0)) {
-        control_request_fail(request, "invalid-params", "\"size\" must be a number of bytes");
+        control_request_fail(request, "invalid-params", "\"%s\" must be a number of bytes",
+                             reclaim ? "reclaim" : "size");
         return;
     }
-    if (size && machine_balloon_set(b->machine, (uint64_t)json_integer_value(size), &err) != 0) {
+    const uint64_t bytes = (uint64_t)json_integer_value(size);
+    if (reclaim ? machine_balloon_reclaim(b->machine, bytes, &err)
+                : size && machine_balloon_set(b->machine, bytes, &err)) {
         control_request_fail_error(request, &err);
         return;
     }

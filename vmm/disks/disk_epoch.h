@@ -81,9 +81,9 @@ struct disk_label {
 
 // Identifies the file that a replica was last updated from. All zero if that isn't known.
 struct disk_binding {
-    uint64_t epoch_file,
-        image;     // from the inode number and birth time; `image` includes an overlay's map
-    uint64_t size; // in bytes; UINT64_MAX if it was truncated while in use
+    uint64_t epoch_file; // from the inode number and birth time
+    uint64_t image;      // the same for the image, combined with an overlay's map
+    uint64_t size;       // in bytes; UINT64_MAX if it was truncated while in use
 };
 
 // All that an epoch file says about its image.

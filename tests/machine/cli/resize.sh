@@ -119,10 +119,23 @@ ferry kill reserved >/dev/null
 balloon_takes() { info "$1" ".balloon | .size_bytes - .target_bytes == $2 * 1048576"; }
 require "a guest with a balloon keeps its added memory" eval 'run both "memory keep=1 total=32M" --balloon --max-memory 1G &&
     await info both .balloon.driver && ferry set both --memory 160M'
-says "so a shrink below the boot size has to be repeated" 1 "*stop at its boot size until you repeat*" \
+says "so a shrink below the boot size falls short" 1 "*requested 24 MiB, but the guest has 160 MiB*" \
     ferry set both --memory 24M --timeout 10ms
-check "because the balloon could pin that memory" balloon_takes both 0
-require "a reset unplugs it" eval 'ferry reset both && await info both ".size.memory.actual == 32 * 1048576 and .balloon.driver"'
+check "without inflating the balloon, which could pin that memory" balloon_takes both 0
+balloon_queues() { info "$1" ".balloon.queued_bytes == $2 * 1048576"; }
+check "a new size cancels the inflation" eval 'ferry set both --memory 160M && balloon_queues both 0'
+replace_queued() { await balloon_queues both 12 >/dev/null && ferry set both --memory 32M --timeout 10ms >/dev/null 2>&1; }
+replace_queued &
+says "so does the boot size, and the first command notices" 1 "*another request changed*" ferry set both --memory 20M --timeout 30s
+wait $!
+ferry set both --memory 24M --timeout 10ms >/dev/null 2>&1
+ferry pause both >/dev/null
+check "so does a larger size that's deferred" eval 'ferry set both --memory 28M --timeout 10ms; balloon_queues both 0'
+ferry resume both >/dev/null
+ferry set both --memory 24M --timeout 10ms >/dev/null 2>&1
+check "a snapshot keeps the inflation waiting" eval 'ferry snapshot both waiting && ferry restore both waiting --yes && balloon_queues both 8'
+require "a reset unplugs the memory" eval 'ferry reset both && await info both ".size.memory.actual == 32 * 1048576 and .balloon.driver"'
+check "and the machine finishes the shrink without a command" await balloon_takes both 8
 replace_later() { await balloon_takes both 12 >/dev/null && ferry set both --memory 32M >/dev/null; }
 replace_later &
 says "the boot size replaces an unfinished inflation" 1 "*another request changed*" ferry set both --memory 20M --timeout 30s
