@@ -49,10 +49,16 @@ static int machine_balloon_check(const struct machine *m, uint64_t bytes, struct
 
 int machine_balloon_set(struct machine *m, uint64_t bytes, struct error *err)
 {
-    const int r = machine_balloon_check(m, bytes, err);
-    if (!r)
-        virtio_balloon_set_target(m->balloon, machine_plugged_memory_total(m) - bytes);
-    return r;
+    const uint64_t size = machine_plugged_memory_total(m);
+    if (machine_balloon_check(m, bytes, err))
+        return -err->code;
+    // The guest would lose the balloon's pages on top of the blocks that it has yet to unplug.
+    if (bytes < size && machine_plugged_memory_is_shrinking(m))
+        return error_set(err, EBUSY,
+                         "the guest is still unplugging memory. Wait for it to finish, or withdraw "
+                         "that request by setting the previous size with `ferry set`");
+    virtio_balloon_set_target(m->balloon, size - bytes);
+    return 0;
 }
 
 int machine_balloon_reclaim(struct machine *m, uint64_t bytes, struct error *err)

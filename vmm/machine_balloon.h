@@ -9,11 +9,10 @@
 #include "vmm/machine.h"
 
 // Requests that the guest use only `bytes` of its RAM: whole pages, at most the machine's RAM.
-// Returns -ENOTSUP if the machine has no balloon.
+// Returns -ENOTSUP if the machine has no balloon, or -EBUSY while the guest is unplugging memory.
 int machine_balloon_set(struct machine *machine, uint64_t bytes, struct error *err);
-// Like machine_balloon_set(), but `bytes` is how much the balloon should hold. If the guest is
-// still unplugging memory, inflation waits for it, because the balloon's pages could pin those
-// blocks.
+// Like machine_balloon_set(), but `bytes` is how much the balloon should hold. While the guest is
+// unplugging memory, the inflation is queued, because the balloon's pages could pin those blocks.
 int machine_balloon_reclaim(struct machine *machine, uint64_t bytes, struct error *err);
 // Starts an inflation that no longer has to wait.
 void machine_balloon_serve(struct machine *machine);

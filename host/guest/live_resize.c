@@ -378,7 +378,7 @@ static int live_resize_set_balloon(const struct live_resize *resize, struct cont
     return control_client_call(machine, "balloon", params, NULL, 0, ACCESS_TIMEOUT_MS, NULL, err);
 }
 
-static int live_resize_fail_replaced(const struct live_resize *resize, struct error *err)
+int live_resize_fail_replaced(const struct live_resize *resize, struct error *err)
 {
     return error_set(err, ECANCELED,
                      "another request changed the size of '%s' before this one finished. To check "

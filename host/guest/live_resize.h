@@ -76,6 +76,9 @@ int live_resize_request(struct control_client *machine, uint64_t cpus, uint64_t 
 int live_resize_finish(struct live_resize *resize, struct control_client *machine, json_t **outcome,
                        struct error *err);
 
+// Returns -ECANCELED, with the message for a request that another one has replaced.
+int live_resize_fail_replaced(const struct live_resize *resize, struct error *err);
+
 // Returns how many bytes of memory the guest has online, according to its balloon driver, or 0 if
 // it doesn't report that within a few seconds.
 uint64_t live_resize_read_guest_memory(struct control_client *machine);

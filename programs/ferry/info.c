@@ -234,8 +234,9 @@ static void info_print_line(const char *label, const char *value)
         printf("%-10s %s\n", label, output_text(text));
 }
 
-// `size` is the status of a resizable machine, or NULL.
-static void info_print_size(const json_t *size)
+// `size` is the status of a resizable machine, or NULL. The balloon will reclaim `queued` bytes
+// after the unplugging.
+static void info_print_size(const json_t *size, uint64_t queued)
 {
     const json_t *cpus = json_object_get(size, "cpus"), *memory = json_object_get(size, "memory");
     static const char *const lines[][2] = {
@@ -246,8 +247,10 @@ static void info_print_size(const json_t *size)
     char text[NUMBER_SIZE];
     for (unsigned i = 0; size && i < (is_resizing ? 3 : 1); i++) {
         const unsigned count = (unsigned)json_field_number(cpus, lines[i][1]);
+        const uint64_t bytes = json_field_number(memory, lines[i][1]) -
+                               (strcmp(lines[i][1], "requested") == 0 ? queued : 0);
         printf("%-10s %u CPU%s, %s\n", lines[i][0], count, count == 1 ? "" : "s",
-               units_format_size(json_field_number(memory, lines[i][1]), text, sizeof(text)));
+               units_format_size(bytes, text, sizeof(text)));
     }
 }
 
@@ -287,7 +290,7 @@ static void info_print(const json_t *machine, const struct machine_config *now)
         printf("%-10s guest has %s (target: %s)\n",
                "Balloon:", units_format_size(current, text, sizeof(text)),
                units_format_size(target, size, sizeof(size)));
-    info_print_size(json_object_get(machine, "size"));
+    info_print_size(json_object_get(machine, "size"), json_field_number(balloon, "queued_bytes"));
     info_print_line("Nested:", json_field_flag(machine, "nested") ? "yes" : "");
     info_print_line("Shares:", info_format_shares(now, text));
     putchar('\n');

@@ -452,8 +452,8 @@ static int set_apply(struct change *change, struct error *err)
     const struct set_options *o = change->set;
     struct error size_error = {0}; // doesn't prevent the other changes
     json_auto_t *outcome = NULL;
-    int r = 0, resized = change->client ? set_size_apply(change->client, &change->resize, &outcome,
-                                                         &size_error)
+    int r = 0, resized = change->client ? set_size_apply(o, change->client, &change->resize,
+                                                         &outcome, &size_error)
                                         : 0;
     if (resized)
         error_prefix(&size_error, "cannot resize '%s' live%s", change->name,

@@ -6,6 +6,7 @@
 #include "base/text/text_list.h"
 #include "base/units.h"
 #include "host/machines/machine_client.h"
+#include "host/machines/saved_machine.h"
 #include "programs/ferry/text/output.h"
 
 enum { SIZE_TEXT = 40 };
@@ -54,14 +55,28 @@ int set_size_plan(const struct set_options *o, struct control_client *machine, b
     return error_append(err, "It can't be applied live because %s", change->deferred.message);
 }
 
-int set_size_apply(struct control_client *machine, struct live_resize *resize, json_t **outcome,
-                   struct error *err)
+// A later command may have saved and applied another size while this one was waiting for the guest
+// agent or a snapshot. An unnamed machine has no saved size.
+static int set_size_request(const struct set_options *o, struct control_client *machine,
+                            const struct live_resize *resize, struct error *err)
+{
+    auto_config struct machine_config saved = {0};
+    const struct size_change *cpus = &resize->cpus, *memory = &resize->memory;
+    if ((cpus->wanted || memory->wanted) &&
+        !saved_machine_read(o->common.runtime_dir, resize->name, &saved, &(struct error){0}) &&
+        ((cpus->wanted && cpus->wanted != saved.cpus) ||
+         (memory->wanted && memory->wanted != saved.memory)))
+        return live_resize_fail_replaced(resize, err);
+    return live_resize_request(machine, cpus->target, memory->target, ACCESS_TIMEOUT_MS, err);
+}
+
+int set_size_apply(const struct set_options *o, struct control_client *machine,
+                   struct live_resize *resize, json_t **outcome, struct error *err)
 {
     struct size_change *memory = &resize->memory;
     live_resize_begin(resize);
     struct retry retry = resize->retry;
-    while (
-        live_resize_request(machine, resize->cpus.target, memory->target, ACCESS_TIMEOUT_MS, err)) {
+    while (set_size_request(o, machine, resize, err)) {
         if (err->code == ENOMEM && memory->target) {
             live_resize_defer(memory, err->message);
             live_resize_withdraw(memory);

@@ -122,6 +122,8 @@ require "a guest with a balloon keeps its added memory" eval 'run both "memory k
 says "so a shrink below the boot size falls short" 1 "*requested 24 MiB, but the guest has 160 MiB*" \
     ferry set both --memory 24M --timeout 10ms
 check "without inflating the balloon, which could pin that memory" balloon_takes both 0
+says "ferry info shows the final size" 0 "*Requested: 1 CPU, 24 MiB*" ferry info both
+says "ferry balloon can't take more memory meanwhile" 1 "*still unplugging memory*" ferry balloon both 100M
 balloon_queues() { info "$1" ".balloon.queued_bytes == $2 * 1048576"; }
 check "a new size cancels the inflation" eval 'ferry set both --memory 160M && balloon_queues both 0'
 replace_queued() { await balloon_queues both 12 >/dev/null && ferry set both --memory 32M --timeout 10ms >/dev/null 2>&1; }
@@ -211,4 +213,12 @@ kill -CONT $agent_relay
 require "another guest's agent never responds" eval 'ferry run $command_image --append "test=program memory=1" \
     --name absent --detach --no-wait && await info absent .size.memory.driver'
 says "waiting for it doesn't use up the guest's time" 0 "*160 MiB: effective now*" ferry set absent --memory 160M --timeout 900ms
+ferry set absent --memory 288M --timeout 4s >/dev/null 2>&1 &
+earlier=$!
+require "another command saves its size, and waits for that agent" await saved absent '.memory == 288 * 1048576'
+kill -STOP $earlier
+check "a later command withdraws it" ferry set absent --memory 160M
+kill -CONT $earlier
+wait $earlier
+check "and the earlier one doesn't undo that" info absent '.size.memory.requested == 160 * 1048576'
 finish
