@@ -437,9 +437,9 @@ static void check_preparation(struct agent_driver *driver, struct agent_slot *sl
     slot->report.view.unprepared = !preparation->done;
     slot->report.view.replica.promoted_ms = preparation->replica_ms;
     slot->report.view.replica.is_modified = preparation->is_replica_modified;
-    if (!preparation->done)
+    if (!preparation->done && preparation->text[0])
         memcpy(slot->report.reason, preparation->text, sizeof(slot->report.reason));
-    else if (!was_done) // from now on, count failed starts
+    if (preparation->done && !was_done) // from now on, count failed starts
         slot->machine.failures = slot->machine.failed_starts = 0;
 }
 

@@ -234,7 +234,7 @@ void agent_slot_add_end(struct change *change, const struct agent_slot *slot,
     else if (slot->asked_to_end)
         snprintf(state->reason, sizeof(state->reason), "%s",
                  slot->report.view.end == END_CLEAN ? PHRASE_SHUT_DOWN : PHRASE_POWERED_OFF);
-    if (slot->report.view.unprepared)
+    if (slot->report.view.unprepared && !state->given_up_version)
         state->reason[0] = 0; // the progress of a download that has been stopped
 }
 

@@ -229,6 +229,7 @@ static int preparation_finish(struct preparation *preparation, int status)
     local_read_last_line(preparation->process.output, line);
     sscanf(line, CLUSTER_DISK_REPLICA_TIME "%lu", &preparation->replica_ms);
     preparation->is_replica_modified = strstr(line, CLUSTER_DISK_REPLICA_MODIFIED);
+    preparation->text[0] = 0;
     if (!succeeded) {
         local_read_last_line(preparation->process.errors, preparation->text);
         if (!preparation->text[0])

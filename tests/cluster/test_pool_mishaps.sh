@@ -98,7 +98,15 @@ check "a kill cancels it" wait "$killer"
 check "the restore fails" not wait "$client"
 check "and removes its copy" await not has_copy
 check "the machine starts again" quiet on 1 start files
-require "a third restore is under way" hold_restore
+require "a restore has passed its trial start" hold_restore
+state=$(echo "$disk".ferry-*/snapshots/first/state)
+cp "$state" "$work/state" && truncate -s 16 "$state"
+kill -CONT "$worker"
+check "but then its memory can't be loaded" not wait "$client"
+says "and the error says why" 0 "*cannot restore 'files': *the snapshot is truncated*" cat "$work/restore"
+cp "$work/state" "$state"
+check "the machine can still boot" quiet on 1 start files
+require "a last restore is under way" hold_restore
 power_off 2
 quiet on 1 stop files --no-wait
 wait "$client"
