@@ -356,7 +356,8 @@ static int apply_disk(const struct grants *grants, const struct offered_disk *of
 {
     char path[PATH_MAX], base[PATH_MAX];
     const struct disk_config *granted = machine_config_find_disk(&grants->devices, disk->number);
-    bool has_base = offered->base.unchecked;
+    // A whole configuration knows whether its disk is still an overlay, because copies are flat.
+    bool has_base = offered->base.unchecked && !(grants->config && granted && !granted->base);
     bool allowed = !granted && !block_nbd_is_address(offered->path.unchecked) &&
                    is_allowed(grants, offered->path.unchecked, false, path);
     bool base_allowed = has_base && ((granted && granted->base) ||

@@ -179,7 +179,9 @@ static int source_find_base(const struct snapshot_source *source, const struct d
     const char *const bases[] = {now ? now->base : NULL, source->home.config ? NULL : then->base};
     const struct block_file_config config = {.read_only = true};
     struct error why = {0};
-    error_set(&why, ESTALE, "the machine no longer has this overlay's backing file");
+    error_set(
+        &why, ESTALE,
+        "this overlay's backing file is no longer attached. Reattach the disk with its base=");
     for (unsigned i = 0; i < 2 && overlay->base_fd < 0; i++) {
         overlay->base = bases[i];
         if (bases[i])

@@ -32,6 +32,14 @@ check "it returns to the host that has its older snapshot" quiet on 1 migrate mo
 check "where that is restored, too" quiet on 1 restore moved before --yes
 delete moved
 
+cp "$work/base" "$work/near1/flat.base"
+require "a machine's second disk is an overlay" create flat --disk near:1M --disk near:flat.img,base=near:flat.base
+require "it migrates with a snapshot" eval 'quiet on 1 snapshot flat before && quiet on 1 migrate flat h2'
+require "and the copy is reattached without a base" eval 'quiet on 1 set flat --remove disk1 && quiet on 1 set flat --disk near:flat.img'
+check "the snapshot is restored" quiet on 1 restore flat before --yes
+check "with its memory" continues flat
+delete flat
+
 require "a machine has a choice of network" create parked --disk near:1M --net none
 quiet on 1 snapshot parked before && quiet on 1 kill parked
 require "it migrates while it is stopped" quiet on 1 migrate parked h2 --offline
