@@ -39,15 +39,15 @@ static void balloon_print_status(const struct balloon_options *o, const char *na
                name, o->common.arguments[1]);
 }
 
-// Waits until the guest has given the memory that the host asked for. Returns 0, or -ETIMEDOUT with
-// a message.
+// Waits until the guest has shrunk to the target in *status, even if another command replaces that
+// target. Returns 0, or -ETIMEDOUT with a message.
 static int await_size(struct control_client *client, uint64_t wait_ns, json_t **status,
                       struct error *err)
 {
     uint64_t limit = clock_monotonic_ns() + wait_ns;
+    const uint64_t target = output_number_of(*status, "target_bytes");
     int r = 0;
-    while (r == 0 &&
-           output_number_of(*status, "current_bytes") > output_number_of(*status, "target_bytes")) {
+    while (r == 0 && output_number_of(*status, "current_bytes") > target) {
         uint64_t now = clock_monotonic_ns();
         if (now >= limit) {
             char current[32];

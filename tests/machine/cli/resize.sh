@@ -143,6 +143,9 @@ replace_later &
 says "the boot size replaces an unfinished inflation" 1 "*another request changed*" ferry set both --memory 20M --timeout 30s
 wait $!
 check "and empties the balloon" balloon_takes both 0
+{ await balloon_takes both 12 && ferry balloon both 32M; } >/dev/null &
+says "ferry balloon doesn't mistake another target for its own" 1 "*timed out*" ferry balloon both 20M --wait 1s
+wait $!
 ferry kill both >/dev/null
 require "a guest hasn't loaded its balloon driver" run booting idle --balloon
 says "so a shrink is deferred" 0 "*next start*no balloon driver*" ferry set booting --memory 24M
