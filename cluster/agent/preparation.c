@@ -200,6 +200,7 @@ int preparation_undo(struct preparation *preparation, struct local_machines *mac
                                          disk_expectation_to_json(&expected))) != 0)
         return error_set(err, ENOMEM, "out of memory");
     json_object_set(removal, "replica_pools", json_object_get(machines->facts, "pools"));
+    json_object_set_new(removal, "failover", replica_describe_failover(&entry->tombstone.failover));
     if (strncmp(entry->tombstone.reason, TOMBSTONE_DEPARTED, strlen(TOMBSTONE_DEPARTED)) == 0)
         json_object_set_new(removal, "departed", json_true());
     return preparation_remove(preparation, machines, entry->uuid, json_incref(removal), err);

@@ -46,7 +46,8 @@ static int stale_copies_start(struct preparation *worker, struct local_machines 
     // This host may have kept the replica, or had the disks before a failover.
     if (expected->is_in_use && !expected->is_replica) {
         json_object_set(task, "replica_pools", json_object_get(machines->facts, "pools"));
-        json_object_set_new(task, "failover", replica_describe_failover(&entry->owner));
+        json_object_set_new(task, "failover",
+                            replica_describe_failover(&entry->owner.replica.failover));
     }
     return preparation_remove(worker, machines, entry->uuid, task, err);
 }

@@ -47,6 +47,8 @@ static int named_file_find(struct file_search *search, const struct resource *fi
     // Replication copies read-only files, so a replicated machine can use any host's copy.
     const bool takes_any = search->entry->machine.replica[0] && !(file->kind & RESOURCES_DATA);
     const bool had_host = search->host[0];
+    const char *unchecked = NULL;
+    struct error why = {0};
     if ((search->is_fixed || (takes_any && had_host)) &&
         named_file_probe(search, search->host, file) != FILE_MISSING)
         return 0;
@@ -61,26 +63,37 @@ static int named_file_find(struct file_search *search, const struct resource *fi
         if (state == FILE_MISSING || (state == FILE_UNKNOWN && was_absent) ||
             (search->is_fixed && (named_file_has_owner(state) || state == FILE_UNKNOWN)))
             continue;
-        if (state == FILE_UNKNOWN)
-            return error_set(
-                err, EBUSY,
-                "the file may be on host '%s', which can't be checked right now (%s). " CHOOSE_HOST,
-                host->name, search->call.err.message);
+        if (state == FILE_UNKNOWN) {
+            unchecked = host->name;
+            why = search->call.err;
+            if (takes_any)
+                continue;
+            break;
+        }
         if (takes_any && !had_host && strcmp(host->name, search->entry->machine.replica) != 0) {
             search->host = host->name;
             return 0;
         }
+        if (search->is_fixed && strcmp(search->host, host->name) != 0)
+            return error_set(
+                err, EINVAL,
+                "the file is on host '%s', but the machine is on '%s'. Copy the file there first",
+                host->name, search->host);
         if (search->host[0] && strcmp(search->host, host->name) != 0)
             return error_set(
                 err, EINVAL, "the machine's files were found on both '%s' and '%s'. %s", host->name,
                 search->host,
-                search->is_fixed ? "Copy this file to the machine's host first"
-                : search->entry->machine.replica[0]
+                search->entry->machine.replica[0]
                     ? "Rename any copy that you don't want to use, or move the files to one host"
                     : CHOOSE_HOST);
         search->host = host->name;
     }
-    return 0;
+    if (!unchecked)
+        return 0;
+    return error_set(
+        err, EBUSY, "the file may be on host '%s', which can't be checked right now (%s). %s",
+        unchecked, why.message,
+        search->entry->machine.replica[0] ? "Try again when that host is back" : CHOOSE_HOST);
 }
 
 // Fails if hosts see different writable files in a pool that is declared as shared. Starts with

@@ -692,6 +692,7 @@ struct tombstone_record {
     // detached volumes and diverged copies are removed, too.
     char volumes[DISK_RECORD_LIMIT * sizeof("1f2e3d4c")];
     struct disk_record disks;
+    struct replica_failover failover; // for an old holder that hasn't returned since
 };
 #define TOMBSTONE_DISK      "disk:"
 #define TOMBSTONE_ALL_POOLS "*" // a line that stands for "POOL:" of each pool

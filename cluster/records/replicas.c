@@ -344,9 +344,8 @@ static int replica_list_files(const struct machine_entry *entry, const char *tex
     return 0;
 }
 
-json_t *replica_describe_failover(const struct owner_record *owner)
+json_t *replica_describe_failover(const struct replica_failover *failover)
 {
-    const struct replica_failover *failover = &owner->replica.failover;
     return failover->epoch ? json_pack("{s:I, s:I, s:I}", "epoch", (json_int_t)failover->epoch,
                                        "time_ms", (json_int_t)failover->time_ms, "exact_epoch",
                                        (json_int_t)failover->exact_epoch)
@@ -397,7 +396,7 @@ json_t *replica_describe_job(const struct machine_entry *entry, const char *text
         {"expected", disk_expectation_to_json(expected)},
         {"directory", json_sprintf("%s/" REPLICA_DIRECTORY "/%s", pool, entry->uuid)},
         {0}});
-    json_object_set_new(job, "failover", replica_describe_failover(&entry->owner));
+    json_object_set_new(job, "failover", replica_describe_failover(&entry->owner.replica.failover));
     if (!job && !err->code)
         error_set(err, ENOMEM, "out of memory");
     return job;

@@ -61,7 +61,7 @@ const char *replica_find_obstacle(const struct record_view *view, const struct o
 struct verdict replica_verdict(const struct record_view *view, const struct machine_entry *entry);
 
 // Returns a new object with the members of the machine's last failover, or NULL if it had none.
-json_t *replica_describe_failover(const struct owner_record *owner);
+json_t *replica_describe_failover(const struct replica_failover *failover);
 // Returns a new job for replica_job.h with the members that describe the disks of the
 // configuration `text`, and the files that a failover needs, on the host with these facts.
 // `new_disks` has a bit for each disk that doesn't exist yet, and `expected` is from

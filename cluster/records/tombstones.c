@@ -113,6 +113,7 @@ struct tombstone_record *change_add_tombstone(struct change *change,
     bool may_have_arrived = entry->owner.restored && owner_is_arriving(&entry->owner);
     const struct machine_record *machine = &entry->machine;
     tombstone->disks = entry->owner.disks;
+    tombstone->failover = entry->owner.replica.failover;
     if (which != DELETE_ALL_DISKS)
         tombstone_list_volumes(tombstone, which == DELETE_NEXT_DISKS && machine->next
                                               ? machine->next

@@ -80,7 +80,7 @@ check "a missing file is rejected" refuses "file not found" try x --disk own:typ
 check "even if a host other than the chosen one has it" refuses "not found on host 'h1'" try x --disk own:cd.iso,ro --host h1
 check "a qcow2 image is recognized by its contents" refuses qcow2 try x --disk own:cow.img
 check "unless it's declared raw" create cow --disk own:cow.img,format=raw --stopped
-check "set creates no empty disk in place of another host's" refuses "found on both 'h1'" on 1 set erp --disk own:first.img,size=1M
+check "set creates no empty disk in place of another host's" refuses "is on host 'h1', but the machine is on 'h2'" on 1 set erp --disk own:first.img,size=1M
 create heir --host h1 --wait && quiet on 1 kill erp heir && quiet on 1 set erp --remove disk0 && rm "$work/own2/erp.img.epoch"
 check "another machine takes over a released disk" eval 'quiet on 1 set heir --host h2 --disk own:erp.img && quiet on 1 start heir'
 says "on the host that has it" 0 h2 machine_field heir host

@@ -68,6 +68,17 @@ invariant "which is consistent" await found_records db 1
 host_boot 2
 require "the roles have swapped again" await replica_is db current h2
 
+# ---- machines that are removed before their old host returns ----
+require "a machine is running, and another is stopped" eval 'create_writer busy "" --replica h1 && create_writer idle "" --replica h1 &&
+    quiet on 3 snapshot idle one && quiet on 3 stop idle && await replica_is idle exact h1 && await replica_is busy current h1'
+power_off 2
+require "both fail over" eval 'await runs_on busy h1 && quiet on 3 start idle && runs_on idle h1'
+require "and are removed" eval 'quiet on 3 rm --force --yes busy && quiet on 3 rm --force --yes idle'
+host_boot 2
+check "the old host deletes the disks that had no unsent writes" await eval '! ls "$work/ssd2" | grep ^idle-'
+check "and reports the others" await status_warns "ferry disk rm --host h2 ssd:busy-.*lost" 3
+require "the remaining machine is protected again" await replica_is db current h2
+
 # ---- a stopped machine ----
 require "another machine has a disk that its user named" create_writer mail "" --replica h2 --disk ssd:mail.img,size=1M
 quiet on 3 stop mail && await replica_is mail exact h2
@@ -78,6 +89,9 @@ invariant "after which both copies are identical" await replica_matches db
 power_off 1
 await is_fenced 1
 check "so a plain start can use the replica" eval 'quiet on 3 start db && runs_on db h2'
+cp "$work/ssd1/testguest.elf" "$work/ssd2/kernel"
+check "a new machine doesn't need the lost host's copy of a read-only file" \
+    quiet on 2 vm create new --stopped --kernel ssd:kernel --disk ssd:1M --replica auto
 state=$work/ssd2/.replicas/$(machine_field old uuid 3)/state
 jq '.epoch -= 1' "$state" >"$work/state" && cp "$work/state" "$state" # as if the pool had been restored from a backup
 on 3 start old --from-replica --yes --timeout 1s >/dev/null 2>&1
