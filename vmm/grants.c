@@ -356,7 +356,8 @@ static int apply_disk(const struct grants *grants, const struct offered_disk *of
 {
     char path[PATH_MAX], base[PATH_MAX];
     const struct disk_config *granted = machine_config_find_disk(&grants->devices, disk->number);
-    // A whole configuration knows whether its disk is still an overlay, because copies are flat.
+    // With --config, that file decides whether the disk has a base, because a migration may have
+    // flattened the overlay.
     bool has_base = offered->base.unchecked && !(grants->config && granted && !granted->base);
     bool allowed = !granted && !block_nbd_is_address(offered->path.unchecked) &&
                    is_allowed(grants, offered->path.unchecked, false, path);

@@ -74,7 +74,7 @@ struct api_method_entry {
     // The method of the machine's own process that does this (docs/reference/control.md). NULL:
     // none. The control proxy passes it on for callers on other hosts.
     const char *machine;
-    const char *reads_without; // the machine's method changes nothing without this parameter
+    bool reads_without_params; // the machine's method changes nothing if it has no parameters
     const char *here_only;     // a parameter that only callers on the machine's host may use
     bool is_frequent;          // called many times per command, so it isn't audited
     const struct api_field *params, *result; // NULL: none

@@ -93,7 +93,7 @@ static int named_file_find(struct file_search *search, const struct resource *fi
     return error_set(
         err, EBUSY, "the file may be on host '%s', which can't be checked right now (%s). %s",
         unchecked, why.message,
-        search->entry->machine.replica[0] ? "Try again when that host is back" : CHOOSE_HOST);
+        search->entry->machine.replica[0] ? "Try again when that host is reachable" : CHOOSE_HOST);
 }
 
 // Fails if hosts see different writable files in a pool that is declared as shared. Starts with

@@ -425,9 +425,9 @@ static const struct field tombstone_fields[] = {
     FIELD("reason", tombstone_record, reason, FIELD_TEXT, true),
     FIELD("files", tombstone_record, files, FIELD_TEXT, true),
     FIELD("volumes", tombstone_record, volumes, FIELD_TEXT, true),
-    FIELD("failover_epoch", tombstone_record, failover.epoch, FIELD_NUMBER, false),
-    FIELD("failover_ms", tombstone_record, failover.time_ms, FIELD_NUMBER, false),
-    FIELD("exact_epoch", tombstone_record, failover.exact_epoch, FIELD_NUMBER, false),
+    FIELD("failover_epoch", tombstone_record, failover.epoch, FIELD_NUMBER, true),
+    FIELD("failover_ms", tombstone_record, failover.time_ms, FIELD_NUMBER, true),
+    FIELD("exact_epoch", tombstone_record, failover.exact_epoch, FIELD_NUMBER, true),
     {0},
 };
 

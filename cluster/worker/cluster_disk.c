@@ -447,8 +447,10 @@ static int cluster_disk_remove_replica(const json_t *made, const struct uuid *ma
     int r = 0;
     json_array_foreach (json_object_get(made, "copies"), i, copy)
         r = replica_image_retire(json_field_text(copy, "path"), machine, failover, err) ?: r;
-    json_array_foreach (json_object_get(made, "disks"), i, copy) // of a deleted machine
-        r = replica_image_retire(json_string_value(copy), machine, failover, err) ?: r;
+    // Without keys, the user has asked to delete even the disks that have diverged.
+    if (json_field_text(made, "keys")[0])
+        json_array_foreach (json_object_get(made, "disks"), i, copy)
+            r = replica_image_retire(json_string_value(copy), machine, failover, err) ?: r;
     json_array_foreach (json_object_get(made, "replica_pools"), i, pool) {
         char directory[PATH_MAX];
         snprintf(directory, sizeof(directory), "%s/" REPLICA_DIRECTORY "/%s",
@@ -481,8 +483,14 @@ int cluster_disk_remove(json_t *made, struct error *err)
         return error_set(err, EINVAL, "invalid UUID '%s'", machine);
     disk_expectation_from_json(&removal.expected, json_object_get(made, "expected"));
     removal.expected.machine = removal.volumes.machine;
-    int failed = cluster_disk_remove_replica(made, &removal.volumes.machine, err);
+    int failed = 0;
+    // If a failover lost nothing, neither the old disks nor their snapshots have to be kept.
+    for (size_t i = 0; i < json_array_size(disks); i++)
+        failed |= replica_image_mark_if_copied(json_string_value(json_array_get(disks, i)),
+                                               &removal.volumes.machine,
+                                               json_object_get(made, "failover"), err);
     failed |= cluster_disk_remove_snapshots(&removal, disks, err);
+    failed |= cluster_disk_remove_replica(made, &removal.volumes.machine, err);
     if (host_users_open(&host, json_field_text(made, "runtime_dir"), INVENTORY_LOCK, err) != 0)
         return -err->code;
     for (size_t i = 0; i < json_array_size(directories); i++)

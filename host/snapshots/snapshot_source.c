@@ -181,7 +181,7 @@ static int source_find_base(const struct snapshot_source *source, const struct d
     struct error why = {0};
     error_set(
         &why, ESTALE,
-        "this overlay's backing file is no longer attached. Reattach the disk with its base=");
+        "this overlay's backing file is no longer attached. Reattach the disk with ',base=IMAGE'");
     for (unsigned i = 0; i < 2 && overlay->base_fd < 0; i++) {
         overlay->base = bases[i];
         if (bases[i])

@@ -235,7 +235,7 @@ static void info_print_line(const char *label, const char *value)
 }
 
 // `size` is the status of a resizable machine, or NULL. The balloon will reclaim `queued` bytes
-// after the unplugging.
+// once the guest has unplugged its added memory.
 static void info_print_size(const json_t *size, uint64_t queued)
 {
     const json_t *cpus = json_object_get(size, "cpus"), *memory = json_object_get(size, "memory");

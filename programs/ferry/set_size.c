@@ -62,12 +62,15 @@ static int set_size_request(const struct set_options *o, struct control_client *
 {
     auto_config struct machine_config saved = {0};
     const struct size_change *cpus = &resize->cpus, *memory = &resize->memory;
-    if ((cpus->wanted || memory->wanted) &&
-        !saved_machine_read(o->common.runtime_dir, resize->name, &saved, &(struct error){0}) &&
-        ((cpus->wanted && cpus->wanted != saved.cpus) ||
-         (memory->wanted && memory->wanted != saved.memory)))
-        return live_resize_fail_replaced(resize, err);
-    return live_resize_request(machine, cpus->target, memory->target, ACCESS_TIMEOUT_MS, err);
+    const bool is_saved =
+        (cpus->wanted || memory->wanted) &&
+        !saved_machine_read(o->common.runtime_dir, resize->name, &saved, &(struct error){0});
+    const bool has_other_cpus = is_saved && cpus->wanted && cpus->wanted != saved.cpus;
+    const bool has_other_memory = is_saved && memory->wanted && memory->wanted != saved.memory;
+    const int r =
+        live_resize_request(machine, has_other_cpus ? 0 : cpus->target,
+                            has_other_memory ? 0 : memory->target, ACCESS_TIMEOUT_MS, err);
+    return !r && (has_other_cpus || has_other_memory) ? live_resize_fail_replaced(resize, err) : r;
 }
 
 int set_size_apply(const struct set_options *o, struct control_client *machine,

@@ -92,6 +92,8 @@ check "a method of the API is called by its name" answers "^target_bytes *335544
 check "with the rights of the caller" refuses "not allowed to call" far bob cluster api vm.balloon name=other size=1
 check "who may see the size all the same" answers "^other: .*target: 32 MiB" far bob balloon other
 check "but not change it" refuses "read-only certificate" far bob balloon other 64M
+says "not even with another parameter" 0 "*read-only certificate*" \
+    call_control_proxy "$there" "$work/bob/cert.pem" "$work/bob/key.pem" "$other" balloon '{"reclaim": 4096}'
 on 1 vm delete --no-wait other >/dev/null
 
 target=$((there % 3 + 1))

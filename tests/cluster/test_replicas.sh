@@ -70,13 +70,19 @@ require "the roles have swapped again" await replica_is db current h2
 
 # ---- machines that are removed before their old host returns ----
 require "a machine is running, and another is stopped" eval 'create_writer busy "" --replica h1 && create_writer idle "" --replica h1 &&
-    quiet on 3 snapshot idle one && quiet on 3 stop idle && await replica_is idle exact h1 && await replica_is busy current h1'
+    quiet on 3 snapshot busy one && quiet on 3 snapshot idle one &&
+    quiet on 3 stop idle && await replica_is idle exact h1'
+require "a third one is running, too" eval 'create_writer wiped "" --replica h1 && await replica_is wiped current h1 &&
+    await replica_is busy current h1'
 power_off 2
-require "both fail over" eval 'await runs_on busy h1 && quiet on 3 start idle && runs_on idle h1'
-require "and are removed" eval 'quiet on 3 rm --force --yes busy && quiet on 3 rm --force --yes idle'
+require "they fail over" eval 'await runs_on busy h1 && await runs_on wiped h1 && quiet on 3 start idle && runs_on idle h1'
+require "and are removed" eval 'quiet on 3 rm --force --yes busy && quiet on 3 rm --force --yes idle &&
+    quiet on 3 vm kill wiped && quiet on 3 vm rm --all-disks --yes wiped'
 host_boot 2
 check "the old host deletes the disks that had no unsent writes" await eval '! ls "$work/ssd2" | grep ^idle-'
 check "and reports the others" await status_warns "ferry disk rm --host h2 ssd:busy-.*lost" 3
+invariant "whose snapshots it keeps" ls "$work"/ssd2/busy-*.ferry-*/snapshots/one
+check "unless all disks were to be deleted" await eval '! ls "$work/ssd2" | grep ^wiped-'
 require "the remaining machine is protected again" await replica_is db current h2
 
 # ---- a stopped machine ----

@@ -277,23 +277,28 @@ edit_next_disks() { # NAME JQ-FILTER
 }
 add_next_disk() { edit_next_disks "$1" ". + [{$2}]"; } # NAME JQ-MEMBERS
 
-# Asks host 1 to hot-plug a device of the next configuration, as another host's ferryd would, and prints the response.
-plug_without_api() { # CALLING-HOST UUID DEVICE
-    hub /usr/bin/python3 - "$(member_address 1)" "$work/data$1/tls" "$2" "$3" <<'END'
+# Sends one request to a machine through its host's control proxy, and prints the response.
+call_control_proxy() { # HOST CERTIFICATE KEY UUID METHOD JSON-PARAMS
+    hub /usr/bin/python3 - "$(member_address "$1")" "$2" "$3" "$4" "$5" "$6" <<'END'
 import json, socket, ssl, sys
-address, tls, machine, device = sys.argv[1:]
+address, certificate, key, machine, method, params = sys.argv[1:]
 context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 context.check_hostname = False
 context.verify_mode = ssl.CERT_NONE
 context.set_alpn_protocols(["ferry-stream/1"])
-context.load_cert_chain(tls + "/host.pem", tls + "/host.key")
+context.load_cert_chain(certificate, key)
 host, port = address.split(":")
 stream = context.wrap_socket(socket.create_connection((host, int(port)), 60)).makefile("rw")
 print(json.dumps({"machine": machine, "what": "control"}), file=stream, flush=True)
 stream.readline(), stream.readline()
-print(json.dumps({"id": 1, "method": "device.add", "params": {"id": device}}), file=stream, flush=True)
+print(json.dumps({"id": 1, "method": method, "params": json.loads(params)}), file=stream, flush=True)
 print(stream.readline())
 END
+}
+
+# Asks host 1 to hot-plug a device of the next configuration, as another host's ferryd would, and prints the response.
+plug_without_api() { # CALLING-HOST UUID DEVICE
+    call_control_proxy 1 "$work/data$1/tls/host.pem" "$work/data$1/tls/host.key" "$2" device.add "{\"id\": \"$3\"}"
 }
 
 machine_is() { # NAME STATE [HOST]

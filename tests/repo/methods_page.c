@@ -100,8 +100,8 @@ static void print_method(const struct api_method_entry *method)
                proxied_only ? "Only" : "\nAlso", method->machine);
     if (proxied_only)
         printf(", role `%s`", roles[method->role]);
-    if (method->reads_without)
-        printf(", for viewers without `%s`", method->reads_without);
+    if (method->reads_without_params)
+        printf(", which viewers may call without parameters");
     if (method->here_only)
         printf(", without `%s`", method->here_only);
     printf(method->machine ? "\n" : "");

@@ -212,7 +212,7 @@ static const struct special_method *find_special(const char *name)
 static bool makes_change(const struct api_method_entry *method, const json_t *params)
 {
     return api_method_changes(method) &&
-           (!method->reads_without || json_object_get(params, method->reads_without));
+           (!method->reads_without_params || json_object_size(params));
 }
 
 static const struct api_method_entry *control_proxy_find_method(const struct control_proxy *proxy,

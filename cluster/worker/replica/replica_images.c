@@ -103,13 +103,15 @@ static bool replica_image_was_copied(const char *path, const struct uuid *machin
 {
     const uint64_t epoch = json_field_number(failover, "exact_epoch");
     struct disk_evidence found;
+    if (!epoch)
+        return false;
     disk_epoch_examine(path, &found);
-    return epoch && found.epoch == epoch && replica_image_is_unmarked(&found, machine) &&
+    return found.epoch == epoch && replica_image_is_unmarked(&found, machine) &&
            file_stamp_read(path).ctime_ns / NSEC_PER_MSEC <= json_field_number(failover, "time_ms");
 }
 
-static int replica_image_mark_if_copied(const char *path, const struct uuid *machine,
-                                        const json_t *failover, struct error *err)
+int replica_image_mark_if_copied(const char *path, const struct uuid *machine,
+                                 const json_t *failover, struct error *err)
 {
     return replica_image_was_copied(path, machine, failover)
                ? managed_disk_mark(path, machine, DISK_COPY_OLD,

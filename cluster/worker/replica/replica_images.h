@@ -12,6 +12,9 @@ bool replica_image_is_old_copy(const json_t *image, const struct uuid *machine, 
 // unchanged. Any other file from before a failover is later kept as a lost disk. Returns 0 or
 // -errno with a message.
 int replica_images_mark_copied(const struct replica_files *replica, struct error *err);
+// Does the same for one file. `failover` is from replica_describe_failover(), and may be NULL.
+int replica_image_mark_if_copied(const char *path, const struct uuid *machine,
+                                 const json_t *failover, struct error *err);
 // If the machine's disks that have a file here are all whole, unchanged copies from a migration or
 // a lossless failover, returns a new state that describes them. Otherwise, or if there are none,
 // returns NULL. Doesn't change any files.

@@ -11,9 +11,6 @@ same() {
 contains() {
     grep -q -- "$2" "$1" || { echo "no line matches '$2' in:" && cat "$1" && return 1; }
 }
-gone() {
-    [ ! -e "/proc/$1" ] || [ "$(sed -n 's/^State:\t\(.\).*/\1/p' "/proc/$1/status")" = Z ]
-}
 # emulator PID: the process id of the QEMU that the lab process PID started.
 emulator() {
     tr ' ' '\n' <"/proc/$1/task/$1/children" | sed -n '/./p' | tail -n 1

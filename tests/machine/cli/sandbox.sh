@@ -94,8 +94,8 @@ if run group "idle seconds=0" --sandbox off --cpu-backend cgroup1 --cpu-weight 5
     groups() { find /sys/fs/cgroup -maxdepth 4 -name "$group" 2>/dev/null; }
     check "a machine has a control group" [ -n "$(groups)" ]
     ferry kill group >/dev/null
-    gone() { [ -z "$(groups)" ]; }
-    check "which goes with it" await gone
+    has_no_groups() { [ -z "$(groups)" ]; }
+    check "which goes with it" await has_no_groups
 else
     skip "control groups of version 1" "none can be made here"
 fi
