@@ -416,6 +416,7 @@ static int cluster_disk_remove_snapshots(const struct machine_removal *removal, 
         const char *path = json_string_value(json_array_get(disks, i));
         only_old |= path && !disk_epoch_is_of_another(path, &removal->volumes.machine) &&
                     cluster_disk_check_data(removal, path, NULL) != 0;
+        only_old |= path && removal->volumes.keys[0] && replica_image_has_lost_copy(path);
     }
     return cluster_snapshots_remove_all(disks, &removal->volumes.machine, only_old, err);
 }
@@ -447,10 +448,13 @@ static int cluster_disk_remove_replica(const json_t *made, const struct uuid *ma
     int r = 0;
     json_array_foreach (json_object_get(made, "copies"), i, copy)
         r = replica_image_retire(json_field_text(copy, "path"), machine, failover, err) ?: r;
-    // Without keys, the user has asked to delete even the disks that have diverged.
-    if (json_field_text(made, "keys")[0])
-        json_array_foreach (json_object_get(made, "disks"), i, copy)
-            r = replica_image_retire(json_string_value(copy), machine, failover, err) ?: r;
+    json_array_foreach (json_object_get(made, "disks"), i, copy) {
+        const char *path = json_string_value(copy);
+        // An empty "keys" means --all-disks, which deletes ferry's own volumes even if they
+        // diverged.
+        if (path && (json_field_text(made, "keys")[0] || !pool_volume_key(path)))
+            r = replica_image_retire(path, machine, failover, err) ?: r;
+    }
     json_array_foreach (json_object_get(made, "replica_pools"), i, pool) {
         char directory[PATH_MAX];
         snprintf(directory, sizeof(directory), "%s/" REPLICA_DIRECTORY "/%s",
@@ -483,14 +487,8 @@ int cluster_disk_remove(json_t *made, struct error *err)
         return error_set(err, EINVAL, "invalid UUID '%s'", machine);
     disk_expectation_from_json(&removal.expected, json_object_get(made, "expected"));
     removal.expected.machine = removal.volumes.machine;
-    int failed = 0;
-    // If a failover lost nothing, neither the old disks nor their snapshots have to be kept.
-    for (size_t i = 0; i < json_array_size(disks); i++)
-        failed |= replica_image_mark_if_copied(json_string_value(json_array_get(disks, i)),
-                                               &removal.volumes.machine,
-                                               json_object_get(made, "failover"), err);
+    int failed = cluster_disk_remove_replica(made, &removal.volumes.machine, err);
     failed |= cluster_disk_remove_snapshots(&removal, disks, err);
-    failed |= cluster_disk_remove_replica(made, &removal.volumes.machine, err);
     if (host_users_open(&host, json_field_text(made, "runtime_dir"), INVENTORY_LOCK, err) != 0)
         return -err->code;
     for (size_t i = 0; i < json_array_size(directories); i++)

@@ -56,21 +56,22 @@ int set_size_plan(const struct set_options *o, struct control_client *machine, b
 }
 
 // A later command may have saved and applied another size while this one was waiting for the guest
-// agent or a snapshot. An unnamed machine has no saved size.
-static int set_size_request(const struct set_options *o, struct control_client *machine,
-                            const struct live_resize *resize, struct error *err)
+// agent or a snapshot. Drops any such change from the plan, and returns whether there was one.
+static bool set_size_drop_replaced(const struct set_options *o, struct live_resize *resize)
 {
     auto_config struct machine_config saved = {0};
-    const struct size_change *cpus = &resize->cpus, *memory = &resize->memory;
-    const bool is_saved =
-        (cpus->wanted || memory->wanted) &&
-        !saved_machine_read(o->common.runtime_dir, resize->name, &saved, &(struct error){0});
-    const bool has_other_cpus = is_saved && cpus->wanted && cpus->wanted != saved.cpus;
-    const bool has_other_memory = is_saved && memory->wanted && memory->wanted != saved.memory;
-    const int r =
-        live_resize_request(machine, has_other_cpus ? 0 : cpus->target,
-                            has_other_memory ? 0 : memory->target, ACCESS_TIMEOUT_MS, err);
-    return !r && (has_other_cpus || has_other_memory) ? live_resize_fail_replaced(resize, err) : r;
+    struct size_change *cpus = &resize->cpus, *memory = &resize->memory;
+    if ((!cpus->wanted && !memory->wanted) ||
+        saved_machine_read(o->common.runtime_dir, resize->name, &saved, &(struct error){0}))
+        return false; // an unnamed machine has no saved size
+    const bool has_other_cpus = cpus->wanted && cpus->wanted != saved.cpus;
+    const bool has_other_memory = memory->wanted && memory->wanted != saved.memory;
+    if (has_other_cpus)
+        *cpus = (struct size_change){0};
+    if (has_other_memory)
+        *memory = (struct size_change){0};
+    resize->has_balloon &= !has_other_memory;
+    return has_other_cpus || has_other_memory;
 }
 
 int set_size_apply(const struct set_options *o, struct control_client *machine,
@@ -79,7 +80,9 @@ int set_size_apply(const struct set_options *o, struct control_client *machine,
     struct size_change *memory = &resize->memory;
     live_resize_begin(resize);
     struct retry retry = resize->retry;
-    while (set_size_request(o, machine, resize, err)) {
+    bool is_replaced = set_size_drop_replaced(o, resize);
+    while (
+        live_resize_request(machine, resize->cpus.target, memory->target, ACCESS_TIMEOUT_MS, err)) {
         if (err->code == ENOMEM && memory->target) {
             live_resize_defer(memory, err->message);
             live_resize_withdraw(memory);
@@ -92,8 +95,11 @@ int set_size_apply(const struct set_options *o, struct control_client *machine,
                 live_resize_defer(memory, err->message);
         }
         *err = (struct error){0};
+        is_replaced |= set_size_drop_replaced(o, resize);
     }
     const int r = live_resize_finish(resize, machine, outcome, err);
+    if (!r && is_replaced)
+        return live_resize_fail_replaced(resize, err);
     return r == -ECONNRESET || r == -EPIPE
                ? error_set(err, -r, "the machine stopped or migrated before it finished resizing")
                : r;

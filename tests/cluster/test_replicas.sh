@@ -82,7 +82,7 @@ host_boot 2
 check "the old host deletes the disks that had no unsent writes" await eval '! ls "$work/ssd2" | grep ^idle-'
 check "and reports the others" await status_warns "ferry disk rm --host h2 ssd:busy-.*lost" 3
 invariant "whose snapshots it keeps" ls "$work"/ssd2/busy-*.ferry-*/snapshots/one
-check "unless all disks were to be deleted" await eval '! ls "$work/ssd2" | grep ^wiped-'
+check "but --all-disks deletes diverged disks, too" await eval '! ls "$work/ssd2" | grep ^wiped-'
 require "the remaining machine is protected again" await replica_is db current h2
 
 # ---- a stopped machine ----

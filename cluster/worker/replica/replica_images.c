@@ -9,6 +9,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/confined_path.h"
+#include "base/files/directory_names.h"
 #include "base/files/file_stamp.h"
 #include "base/files/free_space.h"
 #include "base/files/sync_directory.h"
@@ -103,15 +104,13 @@ static bool replica_image_was_copied(const char *path, const struct uuid *machin
 {
     const uint64_t epoch = json_field_number(failover, "exact_epoch");
     struct disk_evidence found;
-    if (!epoch)
-        return false;
     disk_epoch_examine(path, &found);
-    return found.epoch == epoch && replica_image_is_unmarked(&found, machine) &&
+    return epoch && found.epoch == epoch && replica_image_is_unmarked(&found, machine) &&
            file_stamp_read(path).ctime_ns / NSEC_PER_MSEC <= json_field_number(failover, "time_ms");
 }
 
-int replica_image_mark_if_copied(const char *path, const struct uuid *machine,
-                                 const json_t *failover, struct error *err)
+static int replica_image_mark_if_copied(const char *path, const struct uuid *machine,
+                                        const json_t *failover, struct error *err)
 {
     return replica_image_was_copied(path, machine, failover)
                ? managed_disk_mark(path, machine, DISK_COPY_OLD,
@@ -194,6 +193,18 @@ static void replica_image_lost_path(const char *path, uint64_t epoch, char lost[
     do
         snprintf(lost, PATH_MAX, "%s" POOL_LOST_INFIX "%" PRIu64, path, epoch++);
     while (disk_epoch_exists(lost));
+}
+
+bool replica_image_has_lost_copy(const char *path)
+{
+    char prefix[PATH_MAX];
+    auto_free char *directory = strndup(path, (size_t)(basename(path) - path));
+    auto_free char **names = directory ? directory_names(AT_FDCWD, directory) : NULL;
+    snprintf(prefix, sizeof(prefix), "%s" POOL_LOST_INFIX, basename(path));
+    for (char **name = names; name && *name; name++)
+        if (strncmp(*name, prefix, strlen(prefix)) == 0)
+            return true;
+    return false;
 }
 
 // The epoch file moves last, so an interrupted rename is retried.

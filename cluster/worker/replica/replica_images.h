@@ -12,9 +12,6 @@ bool replica_image_is_old_copy(const json_t *image, const struct uuid *machine, 
 // unchanged. Any other file from before a failover is later kept as a lost disk. Returns 0 or
 // -errno with a message.
 int replica_images_mark_copied(const struct replica_files *replica, struct error *err);
-// Does the same for one file. `failover` is from replica_describe_failover(), and may be NULL.
-int replica_image_mark_if_copied(const char *path, const struct uuid *machine,
-                                 const json_t *failover, struct error *err);
 // If the machine's disks that have a file here are all whole, unchanged copies from a migration or
 // a lossless failover, returns a new state that describes them. Otherwise, or if there are none,
 // returns NULL. Doesn't change any files.
@@ -40,6 +37,8 @@ int replica_image_protect(const struct replica_files *replica, const json_t *ima
 // message.
 int replica_image_move_aside(const char *path, const struct disk_evidence *evidence,
                              struct error *err);
+// Whether a file that was renamed like this is still beside `path`.
+bool replica_image_has_lost_copy(const char *path);
 // Does nothing unless the file at `path` was the machine's disk before `failover`, which is from
 // replica_describe_failover() and may be NULL. Marks the file as an old copy if the replica had all
 // of its writes, and otherwise renames it. Returns 0 or -errno with a message.

@@ -216,10 +216,11 @@ kill -CONT $agent_relay
 require "another guest's agent never responds" eval 'ferry run $command_image --append "test=program memory=1" \
     --name absent --detach --no-wait && await info absent .size.memory.driver'
 says "waiting for it doesn't use up the guest's time" 0 "*160 MiB: effective now*" ferry set absent --memory 160M --timeout 900ms
-ferry set absent --memory 288M --timeout 6s >/dev/null 2>&1 &
+ferry set absent --cpus 2 --memory 288M --timeout 6s >/dev/null 2>&1 &
 earlier=$!
 require "another command saves its size, and waits for that agent" await saved absent '.memory == 288 * 1048576'
 check "a later command withdraws it" ferry set absent --memory 160M
 wait $earlier
 check "and the earlier one doesn't undo that" info absent '.size.memory.requested == 160 * 1048576'
+check "but still adds its vCPU" info absent '.size.cpus.requested == 2'
 finish
