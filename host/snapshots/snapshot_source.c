@@ -115,16 +115,21 @@ static int source_explain(const struct snapshot_source *source, const char *path
                   : 0;
 }
 
+// Writes `contents` to a new file, with the modification time that `path` had in the snapshot.
+static int source_write_file(const struct snapshot_source *source, const char *path,
+                             struct snapshot_layers *contents, const char *to, struct error *err)
+{
+    const json_t *entry = json_list_find(json_object_get(source->record, "files"), "path", path);
+    const int r = snapshots_write_file(contents, to, json_field_number(entry, "changed_ns"), err);
+    return source_explain(source, path, r, err);
+}
+
 int snapshot_source_copy_file(const struct snapshot_source *source, const char *path,
                               const char *to, struct error *err)
 {
-    const json_t *entry = json_list_find(json_object_get(source->record, "files"), "path", path);
     auto_layers struct snapshot_layers file = {0};
-    int r = snapshot_tree_open(source->snapshots, source->name, path, &file, err);
-    if (r)
-        return r;
-    r = snapshots_write_file(&file, to, json_field_number(entry, "changed_ns"), err);
-    return source_explain(source, path, r, err);
+    const int r = snapshot_tree_open(source->snapshots, source->name, path, &file, err);
+    return r ? r : source_write_file(source, path, &file, to, err);
 }
 
 int snapshot_source_read_file(const struct snapshot_source *source, const char *path, int to,
@@ -161,6 +166,7 @@ struct source_overlay {
     char map_path[PATH_MAX];
     int map, base_fd;
     const char *base; // NULL: the disk is not an overlay
+    bool is_detached; // a cluster's machine no longer has this base in its configuration
 };
 
 static void source_overlay_close(struct source_overlay *overlay)
@@ -170,22 +176,34 @@ static void source_overlay_close(struct source_overlay *overlay)
 }
 #define auto_overlay __attribute__((cleanup(source_overlay_close)))
 
+// A forged record in a cluster could name any file on this host. So its base must match the digest
+// in the map, which a forger can only know for a file that isn't secret from them.
+static bool source_require_digest(const char *base, struct block_map_header *header)
+{
+    struct stat st;
+    auto_close int fd = path_open(base, O_PATH | O_CLOEXEC, 0); // opening a device has side effects
+    header->base_digest.stamp = (struct file_stamp){0};         // a matching stamp skips the digest
+    return header->base_digest.is_known && fstat(fd, &st) == 0 && S_ISREG(st.st_mode);
+}
+
 // The base may have moved since the snapshot. The map's header identifies the right file.
 static int source_find_base(const struct snapshot_source *source, const struct disk_config *then,
                             struct block_map_header *header, struct source_overlay *overlay,
                             struct error *err)
 {
     const struct disk_config *now = snapshot_source_find_disk(source, then);
-    const char *const bases[] = {now ? now->base : NULL, source->home.config ? NULL : then->base};
     const struct block_file_config config = {.read_only = true};
-    struct error why = {0};
-    error_set(
-        &why, ESTALE,
-        "this overlay's backing file is no longer attached. Reattach the disk with ',base=IMAGE'");
-    for (unsigned i = 0; i < 2 && overlay->base_fd < 0; i++) {
-        overlay->base = bases[i];
-        if (bases[i])
-            overlay->base_fd = block_overlay_open_base(then->path, bases[i], header, &config, &why);
+    struct error why = {0}, hidden = {0}; // `hidden` would describe any file that a forger names
+    error_set(&why, ESTALE, "the overlay's backing file is missing or has changed");
+    overlay->base = now ? now->base : NULL;
+    if (overlay->base)
+        overlay->base_fd = block_overlay_open_base(then->path, now->base, header, &config, &why);
+    if (overlay->base_fd < 0 && then->base &&
+        (!source->home.config || source_require_digest(then->base, header))) {
+        overlay->base = then->base;
+        overlay->is_detached = source->home.config;
+        overlay->base_fd = block_overlay_open_base(then->path, then->base, header, &config,
+                                                   overlay->is_detached ? &hidden : &why);
     }
     return overlay->base_fd < 0 ? error_set(err, why.code, "%s", why.message) : 0;
 }
@@ -214,15 +232,26 @@ static int source_open_overlay(const struct snapshot_source *source, const struc
     return source_explain(source, then->path, r, err);
 }
 
+// Writes a standalone copy of a disk, which includes the contents of its base.
+static int source_flatten_disk(const struct snapshot_source *source, const struct disk_config *then,
+                               const char *to, struct error *err)
+{
+    auto_layers struct snapshot_layers flat = {0};
+    const int r = snapshot_source_open_disk(source, then, true, &flat.reader, err);
+    return r ? r : source_write_file(source, then->path, &flat, to, err);
+}
+
 int snapshot_source_copy_disk(const struct snapshot_source *source, const struct disk_config *then,
                               const char *to, const char *map_to, const char **base,
                               struct error *err)
 {
     auto_overlay struct source_overlay overlay;
     int r = source_open_overlay(source, then, &overlay, err);
-    *base = overlay.base;
+    *base = overlay.is_detached ? NULL : overlay.base;
     if (!r && !to)
         return snapshot_source_read_file(source, then->path, -1, err);
+    if (!r && overlay.is_detached)
+        return source_flatten_disk(source, then, to, err);
     if (!r && overlay.base)
         r = snapshot_source_copy_file(source, overlay.map_path, map_to, err);
     return r ? r : snapshot_source_copy_file(source, then->path, to, err);

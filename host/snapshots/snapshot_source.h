@@ -60,7 +60,8 @@ int snapshot_source_read_file(const struct snapshot_source *source, const char *
                               struct error *err);
 // Like snapshot_source_copy_file(), for a writable disk. If it is an overlay, its map is written to
 // `map_to`, and *base receives the path of its base, which is checked, and belongs to `source`.
-// Otherwise *base is NULL.
+// Otherwise *base is NULL. A cluster's machine keeps its configuration, so it gets a standalone
+// copy if that configuration no longer names the base.
 int snapshot_source_copy_disk(const struct snapshot_source *source, const struct disk_config *then,
                               const char *to, const char *map_to, const char **base,
                               struct error *err);

@@ -38,7 +38,21 @@ require "it migrates with a snapshot" eval 'quiet on 1 snapshot flat before && q
 require "and the copy is reattached without a base" eval 'quiet on 1 set flat --remove disk1 && quiet on 1 set flat --disk near:flat.img'
 check "the snapshot is restored" quiet on 1 restore flat before --yes
 check "with its memory" continues flat
+check "it returns to the host where the snapshot still needs the base" quiet on 1 migrate flat h1
+check "and is restored there" eval 'quiet on 1 restore flat before --yes && continues flat'
+invariant "to a standalone disk" cmp "$work/base" "$work/near1/flat.img"
 delete flat
+
+require "an overlay is detached after a snapshot" eval 'create loose --disk near:1M --disk "near:loose.img,base=$work/base" &&
+    quiet on 1 snapshot loose before && quiet on 1 set loose --remove disk1'
+check "which doesn't block a migration" eval 'quiet on 1 migrate loose h2 && quiet on 1 migrate loose h1'
+head -c 256K /dev/urandom >"$work/secret" && cp "$work/base" "$work/same" && touch -r "$work/base" "$work/secret"
+verifies_forged() { tests/cluster/forge_base.py "$work"/near1/loose-*.ferry-*/snapshots/before "$@" && on 1 snapshot verify loose; }
+check "any file with the base's contents can replace it" verifies_forged "$work/same" keep
+for change in keep stamp erase; do
+    says "but a forged snapshot can't read another file ($change)" 1 "*missing or has changed*" verifies_forged "$work/secret" $change
+done
+delete loose
 
 require "a machine has a choice of network" create parked --disk near:1M --net none
 quiet on 1 snapshot parked before && quiet on 1 kill parked
