@@ -184,4 +184,5 @@ void agent_take_over_replica(const struct step *s, struct owner_record *owner)
         .time_ms = s->local->replica.promoted_ms,
         .exact_epoch = is_exact ? owner->disks.epoch : 0,
     };
+    strcpy(owner->replica.failover.snapshot_host, s->owner->holder.host);
 }

@@ -340,7 +340,10 @@ const struct api_method_entry api_methods[] = {
      RESULT({"snapshots", API_OBJECTS, "", .fields = snapshot_fields},
             {"names", API_STRINGS, "names of all snapshots, including those with a damaged record"},
             {"busy", API_STRING, "the snapshot operation in progress, or \"\""},
-            {"failure", API_STRING, "why the last snapshot operation failed, or \"\""})},
+            {"failure", API_STRING, "why the last snapshot operation failed, or \"\""},
+            {"old_host", API_STRING,
+             "the host on which a failover to the replica may have left other snapshots",
+             OPTIONAL})},
     {"vm.snapshot.create", METHOD(api_vm_snapshot_create), API_OPERATOR, .slow = true,
      .several_steps = true, .verb = "POST", .path = "/v1/machines/{name}/snapshots",
      .summary = "Saves a machine's disks, and its memory if it is running. The snapshot is stored "

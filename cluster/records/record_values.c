@@ -298,6 +298,7 @@ static const struct field replica_fields[] = {
     FIELD("failover_epoch", replica_record, failover.epoch, FIELD_NUMBER, false),
     FIELD("failover_ms", replica_record, failover.time_ms, FIELD_NUMBER, false),
     FIELD("exact_epoch", replica_record, failover.exact_epoch, FIELD_NUMBER, false),
+    FIELD("snapshot_host", replica_record, failover.snapshot_host, FIELD_TEXT, true),
     {0},
 };
 

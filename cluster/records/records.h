@@ -117,6 +117,11 @@ static inline uint64_t generation_first_epoch(uint32_t generation)
     return (uint64_t)generation << 32;
 }
 
+static inline uint32_t generation_of_epoch(uint64_t epoch)
+{
+    return (uint32_t)(epoch >> 32);
+}
+
 // Why the manager delays fences (cluster/manager/brakes.h).
 enum brake { BRAKE_NONE, BRAKE_OUTAGE, BRAKE_MANY, BRAKE_MAJORITY };
 
@@ -410,6 +415,7 @@ struct replica_record {
         uint64_t epoch;
         uint64_t time_ms;     // of the state that it started from (the old holder's CLOCK_REALTIME)
         uint64_t exact_epoch; // if the replica had every write: the epoch of the old disks
+        char snapshot_host[NAME_LIMIT + 1]; // the old holder, until the machine returns to it
     } failover;
 };
 

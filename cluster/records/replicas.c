@@ -21,6 +21,8 @@ void replica_follow_holder(struct owner_record *owner, const char *holder)
     replica_lapse(&owner->replica);
     if (strcmp(owner->replica.host, holder) == 0)
         memcpy(owner->replica.host, owner->holder.host, sizeof(owner->replica.host));
+    if (strcmp(owner->replica.failover.snapshot_host, holder) == 0)
+        owner->replica.failover.snapshot_host[0] = 0;
 }
 
 // ---- failover ----

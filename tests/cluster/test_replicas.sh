@@ -88,7 +88,8 @@ require "the remaining machine is protected again" await replica_is db current h
 # ---- a stopped machine ----
 require "another machine has a disk that its user named" create_writer mail "" --replica h2 --disk ssd:mail.img,size=1M
 quiet on 3 stop mail && await replica_is mail exact h2
-create_writer old "" --replica h2 && quiet on 3 stop old && await replica_is old exact h2
+echo initrd >"$work/ssd1/initrd"
+create_writer old "" --replica h2 --initrd ssd:initrd && quiet on 3 stop old && await replica_is old exact h2
 quiet on 3 stop db
 require "a stopped machine gets a last update" await replica_is db exact h2
 invariant "after which both copies are identical" await replica_matches db
@@ -98,6 +99,9 @@ check "so a plain start can use the replica" eval 'quiet on 3 start db && runs_o
 cp "$work/ssd1/testguest.elf" "$work/ssd2/kernel"
 check "a new machine doesn't need the lost host's copy of a read-only file" \
     quiet on 2 vm create new --stopped --kernel ssd:kernel --disk ssd:1M --replica auto
+mv "$work/ssd2/initrd" "$work/initrd"
+says "a failover that lacks a boot file is rejected in advance" 1 "*doesn't include 'initrd'*" on 3 start old --from-replica --yes
+mv "$work/initrd" "$work/ssd2/initrd"
 state=$work/ssd2/.replicas/$(machine_field old uuid 3)/state
 jq '.epoch -= 1' "$state" >"$work/state" && cp "$work/state" "$state" # as if the pool had been restored from a backup
 on 3 start old --from-replica --yes --timeout 1s >/dev/null 2>&1

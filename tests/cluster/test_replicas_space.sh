@@ -1,12 +1,16 @@
 #!/bin/sh
 # test: check kvm namespaces leases
 # A replica that can't catch up because its pool is too small is reported, and recovers once there is space.
+# Then the machine's own drive fails.
 security=
 . tests/lib/hosts.sh
 . tests/lib/replicas.sh
 lease_seconds=8 lease_times="--lease 8s --deadline 7s --stop 500ms --renew 400ms" # long enough for a busy computer
 mount -t tmpfs -o size=64m small "$work/ssd1" || skip_all "the whole script" "no permission to mount"
 at_exit "umount -l $work/ssd1"
+truncate -s 128M "$work/drive"
+has_drive=false
+mkfs.ext4 -q "$work/drive" && mount -o loop "$work/drive" "$work/ssd2" && has_drive=true && at_exit "umount -l $work/ssd2"
 cp "$shared/testguest.elf" "$work/ssd1"
 require "two hosts and a witness form a cluster" replica_hosts_start
 has_written() { on 3 vm logs db | grep "wrote=$1"; }
@@ -25,4 +29,16 @@ check "a whole-disk copy that keeps failing partway is reported" await status_wa
 rm "$work/ssd1/filler"
 check "and completes once there is space" await replica_is db current h1
 invariant "with the same contents" eval 'quiet on 3 stop db && await replica_is db exact h1 && replica_matches db'
+
+fail_drive() { # FS_IOC_SHUTDOWN
+    mountpoint -q "$1" && python3 -c 'import fcntl, os, sys; fcntl.ioctl(os.open(sys.argv[1], 0), 0x8004587D, b"\2\0\0\0")' "$1"
+}
+if $has_drive; then
+    require "its drive fails while it runs" eval 'quiet on 3 start db && await replica_is db current h1 && fail_drive "$work/ssd2"'
+    check "the status suggests the replica" await status_warns "'db'.*drive has failed.*--from-replica" 3
+    quiet on 3 kill db # fails if the guest has already given up
+    invariant "which recovers the machine" eval 'quiet on 3 start db --from-replica --yes && runs_on db h1 && await found_records db 8000'
+else
+    skip "a failed drive" "no loop devices"
+fi
 finish

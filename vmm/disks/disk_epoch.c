@@ -315,8 +315,7 @@ int disk_epoch_read(const char *path, const struct uuid *uuid, uint64_t *epoch, 
         return error_set(err, ESTALE, "disk '%s' is missing. Move it back, or restore a backup",
                          path);
     if (r == -EIO)
-        return error_set(err, ESTALE, "cannot read disk '%s': its storage reports I/O errors",
-                         path);
+        return error_set(err, EIO, "cannot read disk '%s': its storage reports I/O errors", path);
     return error_set(err, ESTALE,
                      "cannot determine when the machine last used disk '%s'. Start the machine "
                      "once to record this (not supported on sanlock pools)",

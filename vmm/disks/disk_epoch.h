@@ -49,8 +49,9 @@ int disk_epoch_mark_forced(const char *path, struct error *err);
 // Whether the image has been used by another machine than this one, or that can't be known.
 bool disk_epoch_is_of_another(const char *path, const struct uuid *uuid);
 
-// Reads the epoch under which the machine has used the image last. Returns 0, or -ESTALE with a
-// message if the image has none of this machine, or is a copy.
+// Reads the epoch under which the machine has used the image last. Returns 0 or -errno with a
+// message: -ESTALE if the image has none of this machine or is a copy, and -EIO if its storage
+// fails.
 int disk_epoch_read(const char *path, const struct uuid *uuid, uint64_t *epoch, struct error *err);
 
 // What a migration has noted about a copy of a disk.

@@ -224,8 +224,8 @@ static int backup_job_start_machine(struct api_call *call, const struct machine_
         return -call->err.code;
     record_name_of(entry->machine.tenant, entry->machine.name, name);
     // Restoring the cluster also overrules its records, and begins a new generation of epochs.
-    const uint64_t forced =
-        MAX(entry->owner.disks.forced_epoch, generation_first_epoch(entry->owner.epoch >> 32));
+    const uint64_t forced = MAX(entry->owner.disks.forced_epoch,
+                                generation_first_epoch(generation_of_epoch(entry->owner.epoch)));
     return backup_job_start(call, entry->uuid, repository,
                             json_pack("{s:O, s:s, s:O, s:O, s:I, s:O*}", "machine", machine, "name",
                                       name, "options", options, "extra", extra, "forced_epoch",

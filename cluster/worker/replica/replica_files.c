@@ -726,17 +726,23 @@ static uint64_t replica_files_find_time(const json_t *job, const json_t *state)
 
 // ---- failover ----
 
+// Whether `path` is one of the read-only files that an update brings, and hasn't arrived.
+static bool replica_files_lack(const json_t *job, const char *path)
+{
+    return json_list_has(json_object_get(job, "files"), path) && access(path, F_OK) != 0;
+}
+
 // Whether a start would find the disk with this index, or be able to create it.
 static bool replica_files_have_disk(const json_t *state, const struct disk_config *disk,
                                     unsigned index, const json_t *job)
 {
     if (json_field_number(job, "copied") >> index & 1)
         return json_list_find(json_object_get(state, "images"), "path", disk->path);
+    if (disk->read_only)
+        return !replica_files_lack(job, disk->path);
     // A pending overlay may already exist on the holder, and this host may not have its base.
     const bool must_exist =
-        disk->read_only
-            ? json_list_has(json_object_get(job, "files"), disk->path)
-            : json_field_number(job, "new_disks") >> index & 1 && (!disk->size || disk->base);
+        json_field_number(job, "new_disks") >> index & 1 && (!disk->size || disk->base);
     return !must_exist || access(disk->path, F_OK) == 0;
 }
 
@@ -750,6 +756,14 @@ static int replica_files_check_complete(const json_t *state, const struct machin
             err, ESTALE,
             "the replica is older than the cluster expected. To use it anyway, stop the "
             "machine and run `ferry start --from-replica`");
+    const char *const boot_files[] = {config->kernel, config->initrd};
+    for (unsigned i = 0; i < 2; i++)
+        if (boot_files[i] && replica_files_lack(job, boot_files[i]))
+            return error_set(
+                err, ENOENT,
+                "the replica doesn't include '%s' yet. Copy it to that host, or choose "
+                "another file with `ferry set`",
+                basename(boot_files[i]));
     for (unsigned i = 0; i < config->disk_count; i++) {
         if (!replica_files_have_disk(state, &config->disks[i], i, job))
             return error_set(err, ENOENT,

@@ -1,6 +1,7 @@
 #include "cluster/worker/replica/replica_images.h"
 
 #include <fcntl.h>
+#include <fnmatch.h>
 #include <inttypes.h>
 #include <sys/param.h>
 #include <sys/stat.h>
@@ -202,7 +203,8 @@ bool replica_image_has_lost_copy(const char *path)
     auto_free char **names = directory ? directory_names(AT_FDCWD, directory) : NULL;
     snprintf(prefix, sizeof(prefix), "%s" POOL_LOST_INFIX, basename(path));
     for (char **name = names; name && *name; name++)
-        if (strncmp(*name, prefix, strlen(prefix)) == 0)
+        if (strncmp(*name, prefix, strlen(prefix)) == 0 &&
+            fnmatch(POOL_LOST_PATTERN, *name, FNM_EXTMATCH) == 0)
             return true;
     return false;
 }

@@ -535,6 +535,9 @@ static bool replica_sender_try_update(struct replica_sender *s)
     s->source = (struct backup_source){0};
     s->missing = 0;
     const bool has_failed = replica_sender_update(s, &err) != 0;
+    if (has_failed && err.code == EIO) // the receiver's errors arrive as EREMOTEIO
+        error_append(
+            &err, "If the drive has failed, stop the machine and run `ferry start --from-replica`");
     s->broken_copies = has_failed ? s->broken_copies + (s->is_whole && s->source.read_bytes) : 0;
     backup_source_close(&s->source);
     snapshot_op_close(&s->op);

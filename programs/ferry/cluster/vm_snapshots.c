@@ -9,27 +9,43 @@
 #include "programs/ferry/cluster/vm_stream.h"
 #include "programs/ferry/text/output.h"
 
+// Returns the result of vm.snapshot.list, or NULL with a message if it lacks `member`.
 static json_t *vm_snapshots_read(const struct common_options *common, const char *machine,
                                  const char *member, struct error *err)
 {
     json_auto_t *result = NULL;
     daemon_call(common, "vm.snapshot.list", json_pack("{s:s}", "name", machine), &result, err);
-    json_t *list = json_incref(json_object_get(result, member));
-    if (!list && !err->code)
+    if (json_object_get(result, member))
+        return json_incref(result);
+    if (!err->code)
         error_set(err, EPROTO, "invalid cluster response: missing snapshot list");
-    return list;
+    return NULL;
+}
+
+static void vm_snapshots_mention_old_host(const json_t *result, const char *machine)
+{
+    const char *host = output_text_of(result, "old_host");
+    if (*host)
+        fprintf(stderr,
+                "note: '%s' failed over from host '%s', and any snapshots taken there stayed "
+                "behind. To use them, run: ferry migrate %s %s\n",
+                machine, host, machine, host);
 }
 
 json_t *vm_snapshots_list(const struct common_options *common, const char *machine,
                           struct error *err)
 {
-    return vm_snapshots_read(common, machine, "snapshots", err);
+    json_auto_t *result = vm_snapshots_read(common, machine, "snapshots", err);
+    if (common->format != OUTPUT_JSON)
+        vm_snapshots_mention_old_host(result, machine);
+    return json_incref(json_object_get(result, "snapshots"));
 }
 
 json_t *vm_snapshots_list_names(const struct common_options *common, const char *machine,
                                 struct error *err)
 {
-    return vm_snapshots_read(common, machine, "names", err);
+    json_auto_t *result = vm_snapshots_read(common, machine, "names", err);
+    return json_incref(json_object_get(result, "names"));
 }
 
 static int vm_snapshots_is_done(void *opaque, const json_t *result, struct error *err)
@@ -65,11 +81,12 @@ int vm_snapshots_change(const struct common_options *common, const char *method,
 int vm_snapshots_check(const struct common_options *common, const char *machine, const char *name,
                        struct error *err)
 {
-    json_auto_t *list = vm_snapshots_list(common, machine, err);
-    if (!list)
+    json_auto_t *result = vm_snapshots_read(common, machine, "snapshots", err);
+    if (!result)
         return -err->code;
-    if (json_list_find(list, "name", name))
+    if (json_list_find(json_object_get(result, "snapshots"), "name", name))
         return 0;
+    vm_snapshots_mention_old_host(result, machine);
     return error_set(
         err, ENOENT,
         "'%s' has no snapshot named '%s'. To list snapshots, run: ferry snapshot ls %s", machine,

@@ -344,9 +344,11 @@ static int change_live_size(struct libvirt_call *call, struct domain *domain,
     const uint64_t actual = json_field_number(result, "actual");
     if (json_field_flag(result, "reached"))
         return before ? change_await_online(call, domain, before + change->target - earlier) : 0;
-    return error_set(
-        call->err, ETIMEDOUT, "timed out waiting for the guest, which still has %llu %s",
-        (unsigned long long)(is_cpus ? actual : actual >> 20), is_cpus ? "vCPUs" : "MiB");
+    return error_set(call->err, ETIMEDOUT,
+                     "timed out waiting for the guest, which still has %llu %s. The request is "
+                     "still in effect. To withdraw it, set the previous size again",
+                     (unsigned long long)(is_cpus ? actual : actual >> 20),
+                     is_cpus ? "vCPUs" : "MiB");
 }
 
 static int change_saved_memory(struct libvirt_call *call, struct domain *domain, uint64_t size)
