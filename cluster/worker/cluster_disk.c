@@ -440,6 +440,7 @@ static int cluster_disk_give_up(const struct machine_removal *removal, const jso
     return r;
 }
 
+// This must run first, because the later steps look for the `.lost-N` disks that it leaves.
 static int cluster_disk_remove_replica(const json_t *made, const struct uuid *machine,
                                        struct error *err)
 {

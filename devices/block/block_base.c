@@ -202,8 +202,7 @@ int block_base_check(int base_fd, const char *base, const char *path,
         now.base_changed_ns != then - then % NSEC_PER_SEC)
         return base_refuse(base, path, "been modified", err);
     r = S_ISREG(st.st_mode) ? base_find_digest(base_fd, base, &st, false, &found, err) : 0;
-    if (!r && known->is_known &&
-        (!found.is_known || memcmp(known->sha256, found.sha256, sizeof(found.sha256)) != 0))
+    if (!r && known->is_known && memcmp(known->sha256, found.sha256, sizeof(found.sha256)) != 0)
         r = base_refuse(base, path, "changed", err);
     if (!r)
         *known = found;

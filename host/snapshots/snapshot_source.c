@@ -14,6 +14,7 @@
 #include "base/json_fields.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
+#include "host/pools/pools.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
 #include "vmm/cpu/cpu_model.h"
@@ -176,14 +177,15 @@ static void source_overlay_close(struct source_overlay *overlay)
 }
 #define auto_overlay __attribute__((cleanup(source_overlay_close)))
 
-// A forged record in a cluster could name any file on this host. So its base must match the digest
-// in the map, which a forger can only know for a file that isn't secret from them.
-static bool source_require_digest(const char *base, struct block_map_header *header)
+// Anyone who can write to a cluster's pool can forge a snapshot's record. So the recorded base may
+// only be a file in that same pool, which gives a forger nothing new.
+static bool source_may_use_base(const struct snapshot_home *home, const char *base)
 {
-    struct stat st;
-    auto_close int fd = path_open(base, O_PATH | O_CLOEXEC, 0); // opening a device has side effects
-    header->base_digest.stamp = (struct file_stamp){0};         // a matching stamp skips the digest
-    return header->base_digest.is_known && fstat(fd, &st) == 0 && S_ISREG(st.st_mode);
+    if (!home->config)
+        return true;
+    const size_t length = pool_storage_length(home->directory);
+    return strncmp(base, home->directory, length + 1) == 0 && !strstr(base + length, "/../") &&
+           path_confine(base, length) == 0;
 }
 
 // The base may have moved since the snapshot. The map's header identifies the right file.
@@ -193,17 +195,17 @@ static int source_find_base(const struct snapshot_source *source, const struct d
 {
     const struct disk_config *now = snapshot_source_find_disk(source, then);
     const struct block_file_config config = {.read_only = true};
-    struct error why = {0}, hidden = {0}; // `hidden` would describe any file that a forger names
-    error_set(&why, ESTALE, "the overlay's backing file is missing or has changed");
+    struct error why = {0};
+    error_set(
+        &why, ESTALE,
+        "this overlay's backing file is no longer attached. Reattach the disk with ',base=IMAGE'");
     overlay->base = now ? now->base : NULL;
     if (overlay->base)
         overlay->base_fd = block_overlay_open_base(then->path, now->base, header, &config, &why);
-    if (overlay->base_fd < 0 && then->base &&
-        (!source->home.config || source_require_digest(then->base, header))) {
+    if (overlay->base_fd < 0 && then->base && source_may_use_base(&source->home, then->base)) {
         overlay->base = then->base;
-        overlay->is_detached = source->home.config;
-        overlay->base_fd = block_overlay_open_base(then->path, then->base, header, &config,
-                                                   overlay->is_detached ? &hidden : &why);
+        overlay->is_detached = source->home.config != NULL;
+        overlay->base_fd = block_overlay_open_base(then->path, then->base, header, &config, &why);
     }
     return overlay->base_fd < 0 ? error_set(err, why.code, "%s", why.message) : 0;
 }
@@ -306,18 +308,18 @@ static uint64_t source_measure_disk(const struct snapshot_source *source,
                                     const struct disk_config *then, int dir)
 {
     auto_layers struct snapshot_layers image = {0};
+    auto_overlay struct source_overlay overlay;
     struct block_reader *reader = &image.reader;
-    if (snapshot_tree_open(source->snapshots, source->name, then->path, &image, &(struct error){0}))
+    struct error ignored = {0};
+    if (source_open_overlay(source, then, &overlay, &ignored))
         return 0;
-    if (reader->count == 1 && disk_files_can_share(reader->layers[0].fd, dir))
+    const int r =
+        overlay.is_detached
+            ? snapshot_source_open_disk(source, then, false, reader, &ignored)
+            : snapshot_tree_open(source->snapshots, source->name, then->path, &image, &ignored);
+    if (r || (reader->count == 1 && disk_files_can_share(reader->layers[0].fd, dir)))
         return 0;
-    uint64_t bytes = 0;
-    for (uint64_t offset = 0; offset < reader->size;) {
-        const size_t length = block_reader_find_data(reader, &offset, reader->size);
-        bytes += length;
-        offset += length;
-    }
-    return bytes;
+    return block_reader_count_data(reader);
 }
 
 int snapshot_source_check_space(const struct snapshot_source *source,

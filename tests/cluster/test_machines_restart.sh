@@ -43,15 +43,21 @@ check "and is restored there" eval 'quiet on 1 restore flat before --yes && cont
 invariant "to a standalone disk" cmp "$work/base" "$work/near1/flat.img"
 delete flat
 
-require "an overlay is detached after a snapshot" eval 'create loose --disk near:1M --disk "near:loose.img,base=$work/base" &&
+require "an overlay is detached after a snapshot" eval 'create loose --disk near:1M --disk near:loose.img,base=near:flat.base &&
     quiet on 1 snapshot loose before && quiet on 1 set loose --remove disk1'
 check "which doesn't block a migration" eval 'quiet on 1 migrate loose h2 && quiet on 1 migrate loose h1'
-head -c 256K /dev/urandom >"$work/secret" && cp "$work/base" "$work/same" && touch -r "$work/base" "$work/secret"
-verifies_forged() { tests/cluster/forge_base.py "$work"/near1/loose-*.ferry-*/snapshots/before "$@" && on 1 snapshot verify loose; }
-check "any file with the base's contents can replace it" verifies_forged "$work/same" keep
-for change in keep stamp erase; do
-    says "but a forged snapshot can't read another file ($change)" 1 "*missing or has changed*" verifies_forged "$work/secret" $change
+verifies_with_base() {
+    record=$(echo "$work"/near1/loose-*.ferry-*/snapshots/before/snapshot.json)
+    jq --arg base "$1" '.description.disks[1].base = $base' "$record" >"$work/record" && cp "$work/record" "$record" &&
+        on 1 snapshot verify loose
+}
+cp "$work/base" "$work/near1/same" && cp "$work/base" "$work/near1-secret"
+check "its record may name any file in the pool" verifies_with_base "$work/near1/same"
+for outside in "$work/near1-secret" "$work/near1/../near1-secret"; do
+    says "but a forged one can't leave the pool" 1 "*no longer attached*" verifies_with_base "$outside"
 done
+ln "$work/near1-secret" "$work/near1/linked"
+says "even through a hard link" 1 "*not permitted*" verifies_with_base "$work/near1/linked"
 delete loose
 
 require "a machine has a choice of network" create parked --disk near:1M --net none

@@ -50,7 +50,7 @@ int disk_epoch_mark_forced(const char *path, struct error *err);
 bool disk_epoch_is_of_another(const char *path, const struct uuid *uuid);
 
 // Reads the epoch under which the machine has used the image last. Returns 0 or -errno with a
-// message: -ESTALE if the image has none of this machine or is a copy, and -EIO if its storage
+// message: -ESTALE if the image has no epoch for this machine or is a copy, and -EIO if its storage
 // fails.
 int disk_epoch_read(const char *path, const struct uuid *uuid, uint64_t *epoch, struct error *err);
 

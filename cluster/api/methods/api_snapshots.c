@@ -133,9 +133,10 @@ static int api_snapshots_ask_worker(struct api_call *call, const struct machine_
     call->result = api_ask_worker(call, "snapshots", request, "cannot read the machine's pool");
     if (!call->result && call->err.code == ENOMEDIUM)
         call->err.answer = "no-storage";
-    const char *old_host = entry->owner.replica.failover.snapshot_host;
-    if (strcmp(action, "list") == 0 && old_host[0])
-        json_object_set_new(call->result, "old_host", json_string(old_host));
+    const struct host_entry *old =
+        record_view_host(&call->view, entry->owner.replica.failover.snapshot_host);
+    if (strcmp(action, "list") == 0 && old && !old->status.declared_dead)
+        json_object_set_new(call->result, "old_host", json_string(old->name));
     return call->result ? 0 : -call->err.code;
 }
 

@@ -57,7 +57,7 @@ int64_t replica_files_identify(int fd, const char *path, struct error *err)
         if (known[i].is_known && file_stamp_equal(&known[i].stamp, &stamp))
             return (int64_t)(bytes_get_u64(known[i].sha256) >> 1);
     if (block_base_describe(fd, path, &header, err))
-        return error_set(err, EIO, "cannot read '%s': %s", basename(path),
+        return error_set(err, err->code, "cannot read '%s': %s", basename(path),
                          err->code == EBUSY ? "another program is modifying it"
                                             : strerror(err->code));
     known[next++ % REPLICA_FILES_LIMIT] = header.base_digest;
@@ -726,7 +726,7 @@ static uint64_t replica_files_find_time(const json_t *job, const json_t *state)
 
 // ---- failover ----
 
-// Whether `path` is one of the read-only files that an update brings, and hasn't arrived.
+// Whether `path` is a read-only file that hasn't been replicated yet.
 static bool replica_files_lack(const json_t *job, const char *path)
 {
     return json_list_has(json_object_get(job, "files"), path) && access(path, F_OK) != 0;
@@ -761,7 +761,7 @@ static int replica_files_check_complete(const json_t *state, const struct machin
         if (boot_files[i] && replica_files_lack(job, boot_files[i]))
             return error_set(
                 err, ENOENT,
-                "the replica doesn't include '%s' yet. Copy it to that host, or choose "
+                "the replica doesn't include '%s' yet. Copy it to the replica's host, or choose "
                 "another file with `ferry set`",
                 basename(boot_files[i]));
     for (unsigned i = 0; i < config->disk_count; i++) {

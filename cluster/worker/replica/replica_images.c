@@ -201,8 +201,10 @@ bool replica_image_has_lost_copy(const char *path)
     char prefix[PATH_MAX];
     auto_free char *directory = strndup(path, (size_t)(basename(path) - path));
     auto_free char **names = directory ? directory_names(AT_FDCWD, directory) : NULL;
+    if (!names)
+        return errno != ENOENT;
     snprintf(prefix, sizeof(prefix), "%s" POOL_LOST_INFIX, basename(path));
-    for (char **name = names; name && *name; name++)
+    for (char **name = names; *name; name++)
         if (strncmp(*name, prefix, strlen(prefix)) == 0 &&
             fnmatch(POOL_LOST_PATTERN, *name, FNM_EXTMATCH) == 0)
             return true;

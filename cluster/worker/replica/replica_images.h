@@ -37,7 +37,7 @@ int replica_image_protect(const struct replica_files *replica, const json_t *ima
 // message.
 int replica_image_move_aside(const char *path, const struct disk_evidence *evidence,
                              struct error *err);
-// Whether a file that was renamed like this is still beside `path`.
+// Whether a file that was renamed like this may still be beside `path`.
 bool replica_image_has_lost_copy(const char *path);
 // Does nothing unless the file at `path` was the machine's disk before `failover`, which is from
 // replica_describe_failover() and may be NULL. Marks the file as an old copy if the replica had all

@@ -27,8 +27,8 @@ static void vm_snapshots_mention_old_host(const json_t *result, const char *mach
     const char *host = output_text_of(result, "old_host");
     if (*host)
         fprintf(stderr,
-                "note: '%s' failed over from host '%s', and any snapshots taken there stayed "
-                "behind. To use them, run: ferry migrate %s %s\n",
+                "note: '%s' failed over from host '%s' without its snapshots. If that host still "
+                "has any, you can use them after you run: ferry migrate %s %s\n",
                 machine, host, machine, host);
 }
 
