@@ -205,7 +205,8 @@ static int host_memory_refuse(const struct memory_pool *pool, struct error *err)
     return error_set(
         err, ENOMEM,
         "%s doesn't have enough free memory to keep its safety margin of %s (available: %s, total: "
-        "%s). Free up memory, or lower the margin with --ram-margin or " HOST_MEMORY_MARGIN,
+        "%s). Free up memory, or lower the margin with " HOST_MEMORY_MARGIN
+        " (or --ram-margin, for commands that have it)",
         pool->name, units_format_size((uint64_t)pool->margin, margin, sizeof(margin)),
         units_format_size((uint64_t)pool->available, available, sizeof(available)),
         units_format_size((uint64_t)pool->size, size, sizeof(size)));

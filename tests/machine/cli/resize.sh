@@ -146,6 +146,9 @@ check "and empties the balloon" balloon_takes both 0
 { await balloon_takes both 12 && ferry balloon both 32M; } >/dev/null &
 says "ferry balloon doesn't mistake another target for its own" 1 "*timed out*" ferry balloon both 20M --wait 1s
 wait $!
+require "a machine has grown, and inflates its balloon" eval 'ferry set both --memory 160M && ferry balloon both 100M && balloon_takes both 60'
+check "a reboot empties it, because the guest starts with less memory than that" eval 'ferry pause both && ferry reset both &&
+    info both ".balloon.target_bytes == .balloon.size_bytes"'
 ferry kill both >/dev/null
 require "a guest hasn't loaded its balloon driver" run booting idle --balloon
 says "so a shrink is deferred" 0 "*next start*no balloon driver*" ferry set booting --memory 24M
