@@ -346,6 +346,20 @@ static int replica_list_files(const struct machine_entry *entry, const char *tex
     return 0;
 }
 
+// Omits the members that keep changing, such as the free space.
+static json_t *replica_list_pools(const json_t *facts)
+{
+    json_t *pools = json_array(), *pool;
+    size_t i;
+    json_array_foreach (json_object_get(facts, "pools"), i, pool)
+        json_array_append_new(pools, json_pack("{s:O, s:O, s:O*, s:O*}", "name",
+                                               json_object_get(pool, "name"), "path",
+                                               json_object_get(pool, "path"), "type",
+                                               json_object_get(pool, "type"), "shared",
+                                               json_object_get(pool, "shared")));
+    return pools;
+}
+
 json_t *replica_describe_failover(const struct replica_failover *failover)
 {
     return failover->epoch ? json_pack("{s:I, s:I, s:I}", "epoch", (json_int_t)failover->epoch,
@@ -395,6 +409,7 @@ json_t *replica_describe_job(const struct machine_entry *entry, const char *text
         {"files", json_incref(files)},
         {"contents", json_incref(contents)},
         {"pool", json_string(pool)},
+        {"pools", replica_list_pools(facts)},
         {"expected", disk_expectation_to_json(expected)},
         {"directory", json_sprintf("%s/" REPLICA_DIRECTORY "/%s", pool, entry->uuid)},
         {0}});

@@ -456,12 +456,13 @@ static int cluster_disk_remove_replica(const json_t *made, const struct uuid *ma
         if (path && (json_field_text(made, "keys")[0] || !pool_volume_key(path)))
             r = replica_image_retire(path, machine, failover, err) ?: r;
     }
-    json_array_foreach (json_object_get(made, "replica_pools"), i, pool) {
+    json_t *pools = json_object_get(made, "replica_pools");
+    json_array_foreach (pools, i, pool) {
         char directory[PATH_MAX];
         snprintf(directory, sizeof(directory), "%s/" REPLICA_DIRECTORY "/%s",
                  json_field_text(pool, "path"), json_field_text(made, "uuid"));
         if (!json_field_flag(pool, "shared") &&
-            replica_files_remove(directory, machine, json_object_get(made, "disks"), err))
+            replica_files_remove(directory, pools, machine, json_object_get(made, "disks"), err))
             r = -err->code;
     }
     return r;

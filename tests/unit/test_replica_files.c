@@ -67,7 +67,8 @@ static void set_up(void)
     job =
         scene_parse("{'description': {'uuid': '" WEB "', 'kernel': '~/kernel', 'disks': "
                     "[{'path': '~/" FIRST "'}, {'path': '@'}]}, 'directory': '~/" DIRECTORY "', "
-                    "'expected': {'machine': '" WEB "', 'replica': true, 'record': {'epoch': 8}}}");
+                    "'expected': {'machine': '" WEB "', 'replica': true, 'record': {'epoch': 8}}, "
+                    "'pools': [{'name': 'ssd', 'path': '~/pool', 'shared': false}]}");
     request = scene_parse("{}");
     contents = "old!";
     reports_lost = false;
@@ -431,6 +432,21 @@ START_TEST(nothing_is_written_to_an_unrecognized_pool)
 }
 END_TEST
 
+// A forged log or state looks like a real one whose files are outside of the host's pools.
+START_TEST(files_outside_the_pools_are_neither_written_nor_deleted)
+{
+    make_replica();
+    if (_i)
+        ck_assert_int_eq(run_worker(commit_update, FIRST_EPOCH), 0);
+    change(job, "{'pools': [{'name': 'ssd', 'path': '~/poo', 'shared': false}]}");
+    ck_assert_int_eq(_i ? recover()
+                        : replica_files_remove(scene_path(DIRECTORY), json_object_get(job, "pools"),
+                                               &web, NULL, &err),
+                     0);
+    ck_assert(scene_reads(SECOND, "old!"));
+}
+END_TEST
+
 // The pool is unmounted between two updates, or between a commit and its replay.
 START_TEST(a_pool_that_disappears_keeps_its_replica)
 {
@@ -658,7 +674,9 @@ START_TEST(removing_a_replica_only_deletes_its_own_images)
 {
     make_replica();
     put_file("@", &removals[_i].file);
-    ck_assert_int_eq(replica_files_remove(scene_path(DIRECTORY), &web, NULL, &err), 0);
+    ck_assert_int_eq(replica_files_remove(scene_path(DIRECTORY), json_object_get(job, "pools"),
+                                          &web, NULL, &err),
+                     0);
     ck_assert(!scene_has(DIRECTORY) && !scene_has(FIRST));
     ck_assert_int_eq(!scene_has("@"), removals[_i].is_deleted);
 }
@@ -1031,6 +1049,7 @@ int main(void)
     tcase_add_loop_test(tests, only_an_intact_log_is_replayed, 0, COUNT(logs));
     tcase_add_loop_test(tests, a_replaced_image_is_neither_overwritten_nor_promoted, 0,
                         2 * COUNT(replacements));
+    tcase_add_loop_test(tests, files_outside_the_pools_are_neither_written_nor_deleted, 0, 2);
     tcase_add_test(tests, a_new_update_drops_an_unfinished_one);
     tcase_add_test(tests, an_image_is_only_resized_when_the_log_is_replayed);
     tcase_add_test(tests, the_log_is_locked_against_other_workers);

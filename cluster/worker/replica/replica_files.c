@@ -18,6 +18,8 @@
 #include "base/json_fields.h"
 #include "base/retry.h"
 #include "base/units.h"
+#include "cluster/records/facts.h"
+#include "cluster/records/whereabouts.h"
 #include "cluster/worker/replica/replica_images.h"
 #include "cluster/worker/replica/replica_job.h"
 #include "devices/block/block_base.h"
@@ -90,11 +92,27 @@ static int replica_files_copy(int from, int to)
 
 // ---- the state ----
 
-static json_t *replica_files_read_state(const char *directory)
+// Anyone who can write to the pool can forge a state or a log. So an image that isn't in one of
+// this host's local `pools` gets a path that is never a replica. Returns `state`, which may be
+// NULL.
+static json_t *replica_files_confine(json_t *state, json_t *pools)
+{
+    json_auto_t *facts = json_pack("{s:O*}", "pools", pools);
+    json_t *image;
+    size_t i;
+    json_array_foreach (json_object_get(state, "images"), i, image) {
+        const char *path = json_field_text(image, "path");
+        if (*path != '/' || !facts_pool_has_copies(whereabouts_pool_of(facts, path)))
+            json_object_set_new(image, "path", json_string("/dev/null"));
+    }
+    return state;
+}
+
+static json_t *replica_files_read_state(const char *directory, json_t *pools)
 {
     char path[PATH_MAX];
     snprintf(path, sizeof(path), "%s/state", directory);
-    json_auto_t *state = json_load_file(path, 0, NULL);
+    json_auto_t *state = replica_files_confine(json_load_file(path, 0, NULL), pools);
     return json_field_number(state, "version") == REPLICA_VERSION ? json_incref(state) : NULL;
 }
 
@@ -222,7 +240,7 @@ static int replica_files_read_log(int log, uint64_t *at, struct replica_frame *f
 
 // Sets *state to the state in the commit record if the log is intact up to there, or else to NULL.
 // That record's `file` is the checksum of all earlier frames and of its own payload.
-static int replica_files_verify_log(int log, uint8_t *buffer, json_t **state)
+static int replica_files_verify_log(int log, json_t *pools, uint8_t *buffer, json_t **state)
 {
     struct replica_frame frame = {0};
     const uint8_t *payload = buffer + REPLICA_HEADER_SIZE;
@@ -234,6 +252,7 @@ static int replica_files_verify_log(int log, uint8_t *buffer, json_t **state)
         checksum = crc32c(checksum, buffer, REPLICA_HEADER_SIZE + replica_frame_payload(&frame));
     const bool is_intact = r > 0 && crc32c(checksum, payload, frame.length) == frame.file;
     *state = is_intact ? json_loadb((const char *)payload, frame.length, 0, NULL) : NULL;
+    replica_files_confine(*state, pools);
     return MIN(r, 0);
 }
 
@@ -316,7 +335,8 @@ int replica_files_apply(struct replica_files *replica, struct error *err)
     if (lseek(replica->log, 0, SEEK_END) == 0)
         return 0;
     auto_free uint8_t *buffer = malloc(REPLICA_HEADER_SIZE + REPLICA_PAYLOAD_LIMIT);
-    int r = buffer ? replica_files_verify_log(replica->log, buffer, &state) : -ENOMEM;
+    json_t *pools = json_object_get(replica->job, "pools");
+    int r = buffer ? replica_files_verify_log(replica->log, pools, buffer, &state) : -ENOMEM;
     const bool applies = !r && replica_files_match(state, &replica->config.uuid, false);
     if (applies)
         r = replica_files_replay(replica, state, buffer)
@@ -373,7 +393,7 @@ int replica_files_open(struct replica_files *replica, const json_t *job, struct 
     while (fcntl(replica->log, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK}) != 0)
         if (!retry_pause(&retry))
             return error_set(err, EBUSY, "another process is still writing to the replica");
-    replica->state = replica_files_read_state(path);
+    replica->state = replica_files_read_state(path, json_object_get(job, "pools"));
     return replica_files_apply(replica, err);
 }
 
@@ -781,22 +801,23 @@ static int replica_files_check_complete(const json_t *state, const struct machin
 }
 
 // Returns the state that a failover would find, which may still be in the log.
-static json_t *replica_files_read_latest_state(const char *directory)
+static json_t *replica_files_read_latest_state(const json_t *job)
 {
+    const char *directory = json_field_text(job, "directory");
     char path[PATH_MAX];
-    json_t *state = NULL;
+    json_t *state = NULL, *pools = json_object_get(job, "pools");
     snprintf(path, sizeof(path), "%s/log", directory);
     auto_close int log = path_open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW, 0);
     auto_free uint8_t *buffer = malloc(REPLICA_HEADER_SIZE + REPLICA_PAYLOAD_LIMIT);
     if (log >= 0 && buffer)
-        replica_files_verify_log(log, buffer, &state);
-    return state ?: replica_files_read_state(directory);
+        replica_files_verify_log(log, pools, buffer, &state);
+    return state ?: replica_files_read_state(directory, pools);
 }
 
 int replica_files_describe(json_t *job, json_t **result, struct error *err)
 {
     auto_config struct machine_config config = {0};
-    json_auto_t *state = replica_files_read_latest_state(json_field_text(job, "directory"));
+    json_auto_t *state = replica_files_read_latest_state(job);
     if (machine_config_read(&config, json_object_get(job, "description"), ORIGIN_HOST, err))
         return -err->code;
     if (!replica_files_match(state, &config.uuid, true)) {
@@ -855,12 +876,12 @@ int replica_files_promote(const json_t *job, uint64_t *time_ms, bool *is_modifie
     return r;
 }
 
-int replica_files_remove(const char *directory, const struct uuid *machine, const json_t *paths,
-                         struct error *err)
+int replica_files_remove(const char *directory, json_t *pools, const struct uuid *machine,
+                         const json_t *paths, struct error *err)
 {
     if (access(directory, F_OK) != 0)
         return 0;
-    json_auto_t *state = replica_files_read_state(directory);
+    json_auto_t *state = replica_files_read_state(directory, pools);
     const json_t *one;
     size_t i;
     int r = 0;

@@ -567,7 +567,8 @@ int replica_sender_run(json_t *request, struct error *err)
         uuid_parse(json_field_text(job->request, "machine"), &machine))
         return 0;
     // This host may have kept the replica until it became the holder.
-    replica_files_remove(json_field_text(job->request, "directory"), &machine, NULL,
+    replica_files_remove(json_field_text(job->request, "directory"),
+                         json_object_get(job->request, "pools"), &machine, NULL,
                          &(struct error){0});
     const uint64_t interval_ns = json_field_number(job->request, "interval_ns");
     uint64_t retry_ns = 0;
