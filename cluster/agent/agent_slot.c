@@ -405,7 +405,8 @@ void agent_slot_report_storage(struct agent_slot *slot, const struct host_storag
         slot->awaits_storage_since = now;
     view->awaits_storage =
         slot->awaits_storage_since && now - slot->awaits_storage_since < patience_ns;
-    view->is_missing_file = host_storage_missing_file(storage, slot->uuid);
+    view->is_missing_file = host_storage_missing_file(storage, slot->uuid) ||
+                            host_storage_has_failed_pool(storage, slot->uuid);
     view->has_own_disks = slot->has_own_disks;
     view->is_bound = slot->is_bound;
     view->protection = slot->protection;

@@ -622,6 +622,17 @@ const json_t *host_storage_missing_file(const struct host_storage *storage, cons
     return json_object_get(json_object_get(storage->uses, uuid), "missing");
 }
 
+bool host_storage_has_failed_pool(const struct host_storage *storage, const char *uuid)
+{
+    const char *name;
+    json_t *file;
+    json_object_foreach (json_object_get(json_object_get(storage->uses, uuid), "files"), name, file)
+        if (json_object_get(json_object_get(storage->directories, json_field_text(file, "key")),
+                            "error"))
+            return true;
+    return false;
+}
+
 void host_storage_add_errors(const struct host_storage *storage, json_t *facts)
 {
     json_t *pool;

@@ -46,6 +46,8 @@ bool host_storage_is_awaited(const struct host_storage *storage, const char *uui
 // Returns {"name", "why"} for a file in a pool that the machine's next start needs but can't use,
 // or NULL. The object is valid until the next call that changes `storage`.
 const json_t *host_storage_missing_file(const struct host_storage *storage, const char *uuid);
+// Whether one of the machine's files is in a pool that is unreadable, unmounted or replaced.
+bool host_storage_has_failed_pool(const struct host_storage *storage, const char *uuid);
 // Adds "error" to those pools of the facts whose directory is missing its marker.
 void host_storage_add_errors(const struct host_storage *storage, json_t *facts);
 // Makes the next poll resolve all paths again, because the host's pools may have changed.

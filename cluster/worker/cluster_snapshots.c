@@ -516,11 +516,15 @@ static int snapshot_op_check_size(const struct snapshot_op *op, const struct mac
                                           .memory = MAX(then.memory, next->memory)};
     const struct machine_config *size = machine_size_fits(&then, &larger) ? &larger : &then;
     const bool is_mib = size->memory % (1 << 20) == 0;
+    // A running machine only grows by whole blocks, so it might not reach that exact size.
+    const bool must_stop =
+        json_field_flag(op->request, "runs") && (size->memory - next->memory) % MEMORY_BLOCK_SIZE;
     return error_refuse(
         err, "wrong-state", EBUSY,
         "snapshot '%s' needs more vCPUs or memory than the machine has. " PHRASE_DISKS_ONLY " to "
-        "restore without memory, or first run: ferry set %s --cpus %u --memory %llu%c",
-        op->name, json_field_text(op->request, "full_name"), size->cpus,
+        "restore without memory, or first %srun: ferry set %s --cpus %u --memory %llu%c",
+        op->name, must_stop ? "stop the machine and " : "",
+        json_field_text(op->request, "full_name"), size->cpus,
         (unsigned long long)size->memory >> (is_mib ? 20 : 10), is_mib ? 'M' : 'K');
 }
 
@@ -532,7 +536,8 @@ static int snapshot_op_try_restore(const struct snapshot_op *op, const struct ma
     json_auto_t *tried = NULL, *loaded = NULL;
     char state[PATH_MAX];
     const int r = cluster_trial_run(op->request, restored, NULL, &tried, err);
-    if (r || !snapshot_op_find_memory(&op->location.home, op->name, next, state))
+    if (r || !json_field_flag(op->request, "keep_description") || // the guest won't resume
+        !snapshot_op_find_memory(&op->location.home, op->name, next, state))
         return r;
     for (unsigned i = 0; i < next->disk_count; i++)
         if (access(next->disks[i].path, F_OK) == 0)

@@ -201,9 +201,11 @@ json_t *snapshot_tree_list(int snapshots)
 {
     for (;;) {
         json_auto_t *names = tree_names(snapshots, snapshot_name_is_valid);
+        if (!names)
+            return NULL;
         json_t *list = tree_describe_all(snapshots, names);
         json_auto_t *again = tree_names(snapshots, snapshot_name_is_valid);
-        if (!names || !again || json_equal(names, again))
+        if (!again || json_equal(names, again))
             return list;
         json_decref(list);
     }

@@ -36,7 +36,7 @@ bool snapshot_tree_is_removed(int snapshots, const char *name);
 // Reads which snapshot the machine's disks come from. "" for none.
 void snapshot_tree_present(int snapshots, char name[NAME_LIMIT + 1]);
 int snapshot_tree_set_present(int snapshots, const char *name);
-// As snapshot_list().
+// As snapshot_list(), but a failure only sets errno.
 json_t *snapshot_tree_list(int snapshots);
 
 // Opens all layers of a snapshot's copy of `path`. The caller has the lock, and closes the layers

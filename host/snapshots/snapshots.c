@@ -189,7 +189,9 @@ static int snapshots_add_disk(struct snapshot_copy *copy, struct disk_config *di
         return machine_config_set_text(&disk->base, NULL, err);
     }
     block_overlay_map_path(disk->path, map);
-    return snapshots_add_file(copy, map, "disk", false, err);
+    // A running machine still has a base that was replaced, but a snapshot wouldn't.
+    return snapshots_add_file(copy, map, "disk", false, err)
+               ?: block_overlay_check_base(disk->path, disk->base, err);
 }
 
 static int find_files(struct snapshot_copy *copy, struct error *err)
@@ -686,7 +688,13 @@ json_t *snapshot_list(const struct snapshot_home *home, struct error *err)
         return NULL;
     }
     auto_close int snapshots = snapshots_open(home, false, NULL);
-    return snapshots < 0 ? json_array() : snapshot_tree_list(snapshots);
+    if (snapshots == -ENOENT)
+        return json_array();
+    json_t *list = snapshots < 0 ? NULL : snapshot_tree_list(snapshots);
+    if (!list)
+        error_set_errno(err, snapshots < 0 ? -snapshots : errno, "cannot list snapshots for '%s'",
+                        home->machine);
+    return list;
 }
 
 json_t *snapshot_list_names(const struct snapshot_home *home, struct error *err)

@@ -60,6 +60,11 @@ ln "$work/near1-secret" "$work/near1/linked"
 says "even through a hard link" 1 "*not permitted*" verifies_with_base "$work/near1/linked"
 delete loose
 
+require "an overlay with a memory snapshot loses its map" eval 'create broken --disk near:broken.img,base=near:flat.base &&
+    quiet on 1 snapshot broken before && quiet on 1 kill broken && rm "$work/near1/broken.img.map"'
+check "restoring only the disks repairs it" eval 'quiet on 1 restore broken before --yes --disks-only && quiet on 1 start broken'
+delete broken
+
 require "a machine has a choice of network" create parked --disk near:1M --net none
 quiet on 1 snapshot parked before && quiet on 1 kill parked
 require "it migrates while it is stopped" quiet on 1 migrate parked h2 --offline

@@ -179,6 +179,9 @@ await eval "replica_is thin current h2 || status_warns \"'thin'.*behind: \" 3"
 invariant "a new replica waits until the old one is deleted" not replica_is thin current h2
 cat "$work/state" >&7 && exec 7>&-
 require "and is then created" await replica_is thin current h2
+mv "$work/ssd1/base.img" "$work/ssd1/base.kept" && yes other | head -c 1M >"$work/ssd1/base.img"
+says "a snapshot that would need a replaced base is rejected" 1 "*base.img' has changed*" on 3 snapshot thin useless
+mv "$work/ssd1/base.kept" "$work/ssd1/base.img"
 rm "$work/ssd1/thin.img.map" && quiet on 3 kill thin
 check "the loss of its map is reported" await status_warns "'thin'.*thin.img.map" 3
 invariant "and doesn't damage the replica" cmp "$work/ssd1/base.img" "$work/ssd2/thin.img"

@@ -34,10 +34,16 @@ fail_drive() { # FS_IOC_SHUTDOWN
     mountpoint -q "$1" && python3 -c 'import fcntl, os, sys; fcntl.ioctl(os.open(sys.argv[1], 0), 0x8004587D, b"\2\0\0\0")' "$1"
 }
 if $has_drive; then
+    require "a stopped machine has its replica on the same drive" eval 'quiet on 1 vm create cold --wait --kernel "$guest" \
+        --append test=idle --memory 32M --disk ssd:1M --replica h2 && quiet on 3 kill cold && await replica_is cold exact h2'
+    quiet on 3 snapshot db early
     require "its drive fails while it runs" eval 'quiet on 3 start db && await replica_is db current h1 && fail_drive "$work/ssd2"'
     check "the status suggests the replica" await status_warns "'db'.*drive has failed.*--from-replica" 3
+    check "its snapshots aren't reported as gone" eval 'on 3 snapshot ls db 2>&1 | grep "cannot list snapshots\|snapshot verify db early"'
     quiet on 3 kill db # fails if the guest has already given up
     invariant "which recovers the machine" eval 'quiet on 3 start db --from-replica --yes && runs_on db h1 && await found_records db 8000'
+    ferryd_kill 2 && ferryd_start 2 # otherwise it only checks its pools once a minute
+    check "the other machine's replica no longer counts as in sync" await replica_is cold behind h2
 else
     skip "a failed drive" "no loop devices"
 fi

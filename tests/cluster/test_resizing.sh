@@ -198,6 +198,14 @@ check "and neither keeps the machine down" await eval 'machine_runs_off eager h3
 check "restoring its disks needs no capacity" quiet timeout 30 "$ferry" restore eager before --yes --disks-only --runtime-dir "$work/run1"
 for name in lean eager full1 full2; do remove $name; done
 
+require "a machine restarts with less memory than its snapshot" eval 'create odd idle --memory 64M --resizable --disk data:1M &&
+    quiet on 1 snapshot odd before && quiet on 1 kill odd && quiet on 1 set odd --memory 40M && quiet on 1 start odd'
+says "it can't grow back by part of a block while it runs" 1 "*stop the machine and run: ferry set odd --cpus 1 --memory 64M*" \
+    on 1 restore odd before --yes
+quiet on 1 kill odd && quiet on 1 set odd --memory 64M
+says "but after that, the restore resumes the guest" 0 odd on 1 restore odd before --yes
+remove odd
+
 echo '{"balloon": true}' >"$work/balloon.json"
 require "a guest has a balloon" create soft "balloon size=64M" --file "$work/balloon.json" --memory 128M --max-memory 256M
 shrinks_now() { on 1 set soft --memory 96M 2>&1 | grep -q "effective now"; }

@@ -81,10 +81,10 @@ int vm_snapshots_change(const struct common_options *common, const char *method,
 int vm_snapshots_check(const struct common_options *common, const char *machine, const char *name,
                        struct error *err)
 {
-    json_auto_t *result = vm_snapshots_read(common, machine, "snapshots", err);
+    json_auto_t *result = vm_snapshots_read(common, machine, "names", err);
     if (!result)
         return -err->code;
-    if (json_list_find(json_object_get(result, "snapshots"), "name", name))
+    if (json_list_has(json_object_get(result, "names"), name))
         return 0;
     vm_snapshots_mention_old_host(result, machine);
     return error_set(

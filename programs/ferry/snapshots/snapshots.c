@@ -7,6 +7,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/json_fields.h"
 #include "base/process/run_program.h"
 #include "base/process/terminal.h"
 #include "host/machines/forwarding.h"
@@ -192,6 +193,28 @@ static void snapshots_add_row(struct table *table, const json_t *snapshot)
     table_add(table, "%s", output_text_of(snapshot, "parent"));
 }
 
+// The names include snapshots whose metadata can't be read.
+static json_t *snapshots_list_names(const struct common_options *common, struct error *err)
+{
+    const char *machine = common->arguments[0];
+    return common->in_cluster
+               ? vm_snapshots_list_names(common, machine, err)
+               : snapshot_list_names(SNAPSHOTS_OF(common->runtime_dir, machine), err);
+}
+
+static void snapshots_warn_of_unreadable(const struct common_options *common, const json_t *list)
+{
+    json_auto_t *names = snapshots_list_names(common, &(struct error){0});
+    for (size_t i = 0; i < json_array_size(names); i++) {
+        const char *name = output_text(json_array_get(names, i));
+        if (!json_list_find(list, "name", name))
+            fprintf(stderr,
+                    "warning: snapshot '%s' isn't listed. To find out why, run: ferry snapshot "
+                    "verify %s %s\n",
+                    name, common->arguments[0], name);
+    }
+}
+
 static int list_snapshots(const struct subcommand *command, void *values, struct error *err)
 {
     const struct common_options *common = values;
@@ -204,6 +227,8 @@ static int list_snapshots(const struct subcommand *command, void *values, struct
     if (!list)
         return -err->code;
     output_list(list, common, columns, snapshots_add_row);
+    if (common->format != OUTPUT_JSON)
+        snapshots_warn_of_unreadable(common, list);
     if (common->format != OUTPUT_JSON && !common->in_cluster &&
         snapshot_count_unmerged(SNAPSHOTS_OF(common->runtime_dir, arguments[0])))
         fprintf(stderr,
@@ -318,13 +343,7 @@ static int snapshots_verify(const struct subcommand *command, void *values, stru
     char **arguments = common->arguments;
     if (machine_access_find(command, values, arguments[0], NEED_NOTHING, err))
         return -err->code;
-    json_auto_t *names;
-    if (arguments[1])
-        names = json_array();
-    else if (common->in_cluster)
-        names = vm_snapshots_list_names(common, arguments[0], err);
-    else
-        names = snapshot_list_names(SNAPSHOTS_OF(common->runtime_dir, arguments[0]), err);
+    json_auto_t *names = arguments[1] ? json_array() : snapshots_list_names(common, err);
     if (!names)
         return -err->code;
     int status = STATUS_OK;
