@@ -199,7 +199,7 @@ int machine_plugged_memory_restore(struct machine *m, const struct memory_blocks
 
 void machine_plugged_memory_reset(struct machine *m)
 {
-    // The balloon holds a fixed amount, which the guest would lose from its boot memory alone.
+    // The guest reboots with only its boot memory, which the old balloon target could exhaust.
     if (m->balloon && m->memory_device && virtio_mem_requested(m->memory_device))
         virtio_balloon_set_target(m->balloon, 0);
     // Blocks that remain plugged are only cleared, and the next driver starts by unplugging them.

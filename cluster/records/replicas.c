@@ -4,6 +4,7 @@
 
 #include "base/json_fields.h"
 #include "base/text/phrases.h"
+#include "cluster/records/facts.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/path_policy.h"
@@ -346,17 +347,14 @@ static int replica_list_files(const struct machine_entry *entry, const char *tex
     return 0;
 }
 
-// Omits the members that keep changing, such as the free space.
+// Returns the pools that can contain replicas, without members that change, such as the free space.
 static json_t *replica_list_pools(const json_t *facts)
 {
     json_t *pools = json_array(), *pool;
     size_t i;
     json_array_foreach (json_object_get(facts, "pools"), i, pool)
-        json_array_append_new(pools, json_pack("{s:O, s:O, s:O*, s:O*}", "name",
-                                               json_object_get(pool, "name"), "path",
-                                               json_object_get(pool, "path"), "type",
-                                               json_object_get(pool, "type"), "shared",
-                                               json_object_get(pool, "shared")));
+        if (facts_pool_has_copies(pool))
+            json_array_append_new(pools, json_pack("{s:O}", "path", json_object_get(pool, "path")));
     return pools;
 }
 

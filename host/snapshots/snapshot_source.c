@@ -177,15 +177,15 @@ static void source_overlay_close(struct source_overlay *overlay)
 }
 #define auto_overlay __attribute__((cleanup(source_overlay_close)))
 
-// Anyone who can write to a cluster's pool can forge a snapshot's record. So the recorded base may
-// only be a file in that same pool, which gives a forger nothing new.
+// Anyone who can write to the directory of a cluster machine's first disk can forge a snapshot's
+// record. So the recorded base must be in that directory, which the forger can already read.
 static bool source_may_use_base(const struct snapshot_home *home, const char *base)
 {
     if (!home->config)
         return true;
     const size_t length = pool_storage_length(home->directory);
-    return strncmp(base, home->directory, length + 1) == 0 && !strstr(base + length, "/../") &&
-           path_confine(base, length) == 0;
+    return length && strncmp(base, home->directory, length + 1) == 0 &&
+           !strstr(base + length, "/../") && path_confine(base, length) == 0;
 }
 
 // The base may have moved since the snapshot. The map's header identifies the right file.
@@ -205,7 +205,8 @@ static int source_find_base(const struct snapshot_source *source, const struct d
     if (overlay->base_fd < 0 && then->base && source_may_use_base(&source->home, then->base)) {
         overlay->base = then->base;
         overlay->is_detached = source->home.config != NULL;
-        overlay->base_fd = block_overlay_open_base(then->path, then->base, header, &config, &why);
+        overlay->base_fd = block_overlay_open_base(then->path, then->base, header, &config,
+                                                   now && now->base ? &(struct error){0} : &why);
     }
     return overlay->base_fd < 0 ? error_set(err, why.code, "%s", why.message) : 0;
 }

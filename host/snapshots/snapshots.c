@@ -189,9 +189,11 @@ static int snapshots_add_disk(struct snapshot_copy *copy, struct disk_config *di
         return machine_config_set_text(&disk->base, NULL, err);
     }
     block_overlay_map_path(disk->path, map);
-    // A running machine still has a base that was replaced, but a snapshot wouldn't.
-    return snapshots_add_file(copy, map, "disk", false, err)
-               ?: block_overlay_check_base(disk->path, disk->base, err);
+    r = snapshots_add_file(copy, map, "disk", false, err);
+    // A running machine keeps a deleted or replaced base open, but a restore would need it.
+    if (!r && block_overlay_check_base(disk->path, disk->base, err))
+        return error_prefix(err, "a snapshot of disk%u needs its backing file", disk->number);
+    return r;
 }
 
 static int find_files(struct snapshot_copy *copy, struct error *err)

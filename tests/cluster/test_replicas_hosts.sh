@@ -26,7 +26,7 @@ check "without keeping a second copy" not has_lost_disks 1
 says "the list of snapshots says where they are" 0 "*note: *ferry migrate db h1*" on 3 snapshot ls db
 says "and so does a restore" 1 "*ferry migrate db h1*no snapshot named 'first'*" on 3 restore db first --yes
 check "the snapshots are available again on that host" eval 'quiet on 3 migrate db h1 && on 3 snapshot ls db | grep "^first"'
-check "so the note is gone" eval '! on 3 snapshot ls db 2>&1 | grep note:'
+check "so the note is gone" eval 'on 3 snapshot ls db >"$work/listed" 2>&1 && ! grep note: "$work/listed"'
 
 await replica_is db current h2
 is_exact() { quiet on 3 stop db && await replica_is db exact "$1"; }

@@ -447,6 +447,18 @@ START_TEST(files_outside_the_pools_are_neither_written_nor_deleted)
 }
 END_TEST
 
+START_TEST(a_log_is_not_replayed_through_a_hard_link_that_is_no_configured_disk)
+{
+    make_replica();
+    ck_assert_int_eq(run_worker(commit_update, FIRST_EPOCH), 0);
+    ck_assert_int_eq(link(SECOND, "outside"), 0);
+    json_array_remove(json_object_get(json_object_get(job, "description"), "disks"), 1);
+    replicate_disks(1);
+    ck_assert_int_eq(recover(), -EPERM);
+    ck_assert(scene_reads("outside", "old!"));
+}
+END_TEST
+
 // The pool is unmounted between two updates, or between a commit and its replay.
 START_TEST(a_pool_that_disappears_keeps_its_replica)
 {
@@ -1050,6 +1062,7 @@ int main(void)
     tcase_add_loop_test(tests, a_replaced_image_is_neither_overwritten_nor_promoted, 0,
                         2 * COUNT(replacements));
     tcase_add_loop_test(tests, files_outside_the_pools_are_neither_written_nor_deleted, 0, 2);
+    tcase_add_test(tests, a_log_is_not_replayed_through_a_hard_link_that_is_no_configured_disk);
     tcase_add_test(tests, a_new_update_drops_an_unfinished_one);
     tcase_add_test(tests, an_image_is_only_resized_when_the_log_is_replayed);
     tcase_add_test(tests, the_log_is_locked_against_other_workers);

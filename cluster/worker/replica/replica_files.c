@@ -18,8 +18,6 @@
 #include "base/json_fields.h"
 #include "base/retry.h"
 #include "base/units.h"
-#include "cluster/records/facts.h"
-#include "cluster/records/whereabouts.h"
 #include "cluster/worker/replica/replica_images.h"
 #include "cluster/worker/replica/replica_job.h"
 #include "devices/block/block_base.h"
@@ -92,23 +90,36 @@ static int replica_files_copy(int from, int to)
 
 // ---- the state ----
 
-// Anyone who can write to the pool can forge a state or a log. So an image that isn't in one of
-// this host's local `pools` gets a path that is never a replica. Returns `state`, which may be
-// NULL.
-static json_t *replica_files_confine(json_t *state, json_t *pools)
+static bool replica_files_is_in_pool(const char *path, const json_t *pool)
 {
-    json_auto_t *facts = json_pack("{s:O*}", "pools", pools);
+    const char *directory = json_field_text(pool, "path");
+    size_t length = strlen(directory);
+    while (length && directory[length - 1] == '/')
+        length--;
+    return !json_field_flag(pool, "shared") && !json_object_get(pool, "type") &&
+           strncmp(path, directory, length) == 0 && path[length] == '/' &&
+           !strstr(path + length, "/../");
+}
+
+// Anyone who can write to the pool can forge a state or a log. So a path outside this host's local
+// `pools` is replaced with /dev/null, and the state no longer matches. Returns `state`, which may
+// be NULL.
+static json_t *replica_files_confine(json_t *state, const json_t *pools)
+{
     json_t *image;
     size_t i;
     json_array_foreach (json_object_get(state, "images"), i, image) {
-        const char *path = json_field_text(image, "path");
-        if (*path != '/' || !facts_pool_has_copies(whereabouts_pool_of(facts, path)))
+        bool is_allowed = false;
+        for (size_t k = 0; k < json_array_size(pools); k++)
+            is_allowed |=
+                replica_files_is_in_pool(json_field_text(image, "path"), json_array_get(pools, k));
+        if (!is_allowed)
             json_object_set_new(image, "path", json_string("/dev/null"));
     }
     return state;
 }
 
-static json_t *replica_files_read_state(const char *directory, json_t *pools)
+static json_t *replica_files_read_state(const char *directory, const json_t *pools)
 {
     char path[PATH_MAX];
     snprintf(path, sizeof(path), "%s/state", directory);
@@ -240,7 +251,7 @@ static int replica_files_read_log(int log, uint64_t *at, struct replica_frame *f
 
 // Sets *state to the state in the commit record if the log is intact up to there, or else to NULL.
 // That record's `file` is the checksum of all earlier frames and of its own payload.
-static int replica_files_verify_log(int log, json_t *pools, uint8_t *buffer, json_t **state)
+static int replica_files_verify_log(int log, const json_t *pools, uint8_t *buffer, json_t **state)
 {
     struct replica_frame frame = {0};
     const uint8_t *payload = buffer + REPLICA_HEADER_SIZE;
@@ -275,6 +286,10 @@ static int replica_files_replay(const struct replica_files *replica, const json_
     memset(fds, 0xff, sizeof(fds)); // all -1
     json_array_foreach (json_object_get(state, "images"), i, image) {
         const char *path = json_field_text(image, "path");
+        // A disk that has been detached has no path rule, and a hard link could lead out of the
+        // pool.
+        if (!r && !machine_config_find_path(&replica->config, path))
+            r = path_confine(path, pool_storage_length(path));
         const int fd = path_open(path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW, 0);
         fds[json_field_number(image, "index") % MACHINE_DISKS_LIMIT] = fd;
         if (!r && (fd < 0 || ftruncate(fd, (off_t)json_field_number(image, "size")) != 0))
@@ -747,7 +762,7 @@ static uint64_t replica_files_find_time(const json_t *job, const json_t *state)
 // ---- failover ----
 
 // Whether `path` is a read-only file that hasn't been replicated yet.
-static bool replica_files_lack(const json_t *job, const char *path)
+static bool replica_files_is_missing(const json_t *job, const char *path)
 {
     return json_list_has(json_object_get(job, "files"), path) && access(path, F_OK) != 0;
 }
@@ -759,7 +774,7 @@ static bool replica_files_have_disk(const json_t *state, const struct disk_confi
     if (json_field_number(job, "copied") >> index & 1)
         return json_list_find(json_object_get(state, "images"), "path", disk->path);
     if (disk->read_only)
-        return !replica_files_lack(job, disk->path);
+        return !replica_files_is_missing(job, disk->path);
     // A pending overlay may already exist on the holder, and this host may not have its base.
     const bool must_exist =
         json_field_number(job, "new_disks") >> index & 1 && (!disk->size || disk->base);
@@ -778,7 +793,7 @@ static int replica_files_check_complete(const json_t *state, const struct machin
             "machine and run `ferry start --from-replica`");
     const char *const boot_files[] = {config->kernel, config->initrd};
     for (unsigned i = 0; i < 2; i++)
-        if (boot_files[i] && replica_files_lack(job, boot_files[i]))
+        if (boot_files[i] && replica_files_is_missing(job, boot_files[i]))
             return error_set(
                 err, ENOENT,
                 "the replica doesn't include '%s' yet. Copy it to the replica's host, or choose "
@@ -876,7 +891,7 @@ int replica_files_promote(const json_t *job, uint64_t *time_ms, bool *is_modifie
     return r;
 }
 
-int replica_files_remove(const char *directory, json_t *pools, const struct uuid *machine,
+int replica_files_remove(const char *directory, const json_t *pools, const struct uuid *machine,
                          const json_t *paths, struct error *err)
 {
     if (access(directory, F_OK) != 0)

@@ -78,5 +78,5 @@ void replica_files_note_time(const struct replica_files *replica, uint64_t time_
 // Deletes the replica's directory, if there is one, and those of its images that are still marked
 // as a replica. The only copy of a deleted disk is set aside instead. `paths` lists further images,
 // and may be NULL. `pools` are this host's, as in its facts.
-int replica_files_remove(const char *directory, json_t *pools, const struct uuid *machine,
+int replica_files_remove(const char *directory, const json_t *pools, const struct uuid *machine,
                          const json_t *paths, struct error *err);

@@ -124,8 +124,11 @@ static int replica_sender_connect(struct replica_sender *s, struct error *err)
     if (r)
         return error_set_errno(err, -r, "cannot reach host '%s' on TCP port %s", host, port);
     if (replica_link_secure(&s->link, job, false, err) ||
-        replica_link_check_peer(&s->link, job, err))
+        replica_link_check_peer(&s->link, job, err)) {
+        if (err->code == EIO) // GnuTLS's errors mustn't look like a failing drive
+            err->code = EPROTO;
         return error_prefix(err, "host '%s'", host);
+    }
     if (random_bytes(s->key, sizeof(s->key)) != 0)
         return error_set(err, EIO, "getrandom() failed");
     replica_link_queue_json(&s->link, REPLICA_HELLO,
@@ -535,7 +538,7 @@ static bool replica_sender_try_update(struct replica_sender *s)
     s->source = (struct backup_source){0};
     s->missing = 0;
     const bool has_failed = replica_sender_update(s, &err) != 0;
-    if (has_failed && err.code == EIO) // the receiver's errors arrive as EREMOTEIO
+    if (has_failed && err.code == EIO) // the receiver's and the link's errors have other codes
         error_append(
             &err, "If the drive has failed, stop the machine and run `ferry start --from-replica`");
     s->broken_copies = has_failed ? s->broken_copies + (s->is_whole && s->source.read_bytes) : 0;

@@ -27,9 +27,9 @@ static void vm_snapshots_mention_old_host(const json_t *result, const char *mach
     const char *host = output_text_of(result, "old_host");
     if (*host)
         fprintf(stderr,
-                "note: '%s' failed over from host '%s' without its snapshots. If that host still "
-                "has any, you can use them after you run: ferry migrate %s %s\n",
-                machine, host, machine, host);
+                "note: snapshots aren't replicated, so any from before the failover were left on "
+                "host '%s'. If it still has them, run: ferry migrate %s %s\n",
+                host, machine, host);
 }
 
 json_t *vm_snapshots_list(const struct common_options *common, const char *machine,
