@@ -90,40 +90,11 @@ static int replica_files_copy(int from, int to)
 
 // ---- the state ----
 
-static bool replica_files_is_in_pool(const char *path, const json_t *pool)
-{
-    const char *directory = json_field_text(pool, "path");
-    size_t length = strlen(directory);
-    while (length && directory[length - 1] == '/')
-        length--;
-    return !json_field_flag(pool, "shared") && !json_object_get(pool, "type") &&
-           strncmp(path, directory, length) == 0 && path[length] == '/' &&
-           !strstr(path + length, "/../");
-}
-
-// Anyone who can write to the pool can forge a state or a log. So a path outside this host's local
-// `pools` is replaced with /dev/null, and the state no longer matches. Returns `state`, which may
-// be NULL.
-static json_t *replica_files_confine(json_t *state, const json_t *pools)
-{
-    json_t *image;
-    size_t i;
-    json_array_foreach (json_object_get(state, "images"), i, image) {
-        bool is_allowed = false;
-        for (size_t k = 0; k < json_array_size(pools); k++)
-            is_allowed |=
-                replica_files_is_in_pool(json_field_text(image, "path"), json_array_get(pools, k));
-        if (!is_allowed)
-            json_object_set_new(image, "path", json_string("/dev/null"));
-    }
-    return state;
-}
-
 static json_t *replica_files_read_state(const char *directory, const json_t *pools)
 {
     char path[PATH_MAX];
     snprintf(path, sizeof(path), "%s/state", directory);
-    json_auto_t *state = replica_files_confine(json_load_file(path, 0, NULL), pools);
+    json_auto_t *state = replica_images_confine(json_load_file(path, 0, NULL), pools);
     return json_field_number(state, "version") == REPLICA_VERSION ? json_incref(state) : NULL;
 }
 
@@ -263,7 +234,7 @@ static int replica_files_verify_log(int log, const json_t *pools, uint8_t *buffe
         checksum = crc32c(checksum, buffer, REPLICA_HEADER_SIZE + replica_frame_payload(&frame));
     const bool is_intact = r > 0 && crc32c(checksum, payload, frame.length) == frame.file;
     *state = is_intact ? json_loadb((const char *)payload, frame.length, 0, NULL) : NULL;
-    replica_files_confine(*state, pools);
+    replica_images_confine(*state, pools);
     return MIN(r, 0);
 }
 

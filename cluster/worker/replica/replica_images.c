@@ -186,6 +186,32 @@ json_t *replica_images_find_old_copies(const struct replica_files *replica)
                      (json_int_t)epoch, "time_ms", (json_int_t)time_ms);
 }
 
+static bool replica_image_is_in_pool(const char *path, const json_t *pool)
+{
+    const char *directory = json_field_text(pool, "path");
+    size_t length = strlen(directory);
+    while (length && directory[length - 1] == '/')
+        length--;
+    return !json_field_flag(pool, "shared") && !json_object_get(pool, "type") &&
+           strncmp(path, directory, length) == 0 && path[length] == '/' &&
+           !strstr(path + length, "/../");
+}
+
+json_t *replica_images_confine(json_t *state, const json_t *pools)
+{
+    json_t *image;
+    size_t i;
+    json_array_foreach (json_object_get(state, "images"), i, image) {
+        bool is_allowed = false;
+        for (size_t k = 0; k < json_array_size(pools); k++)
+            is_allowed |=
+                replica_image_is_in_pool(json_field_text(image, "path"), json_array_get(pools, k));
+        if (!is_allowed)
+            json_object_set_new(image, "path", json_string("/dev/null"));
+    }
+    return state;
+}
+
 // ---- taking over a path ----
 
 // Uses a later number if a file was already set aside in this epoch.

@@ -33,6 +33,10 @@ int replica_image_promote(const struct replica_files *replica, const json_t *ima
 // message.
 int replica_image_protect(const struct replica_files *replica, const json_t *image,
                           struct error *err);
+// Anyone who can write to the pool can forge a state or a log. So a path outside this host's local
+// `pools` is replaced with /dev/null, and the state no longer matches. Returns `state`, which may
+// be NULL.
+json_t *replica_images_confine(json_t *state, const json_t *pools);
 // Renames a file whose data exists nowhere else to PATH.lost-EPOCH. Returns 0 or -errno with a
 // message.
 int replica_image_move_aside(const char *path, const struct disk_evidence *evidence,
