@@ -177,8 +177,8 @@ static void source_overlay_close(struct source_overlay *overlay)
 }
 #define auto_overlay __attribute__((cleanup(source_overlay_close)))
 
-// Anyone who can write to the directory of a cluster machine's first disk can forge a snapshot's
-// record. So the recorded base must be in that directory, which the forger can already read.
+// Anyone who can write to the storage directory with a cluster machine's snapshots can forge their
+// records. So the recorded base must be in that directory, which the forger can already read.
 static bool source_may_use_base(const struct snapshot_home *home, const char *base)
 {
     if (!home->config)
