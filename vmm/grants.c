@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/path_prefix.h"
 #include "base/net/net_reach.h"
 #include "base/text/shell.h"
 #include "devices/block/block_nbd.h"
@@ -181,18 +182,6 @@ static int find_below(const char *directory, const char *name, char out[PATH_MAX
     return n > 0 && n < PATH_MAX - 1 ? 0 : -1;
 }
 
-// Returns the part of `path` after `directory`, or NULL if `path` is not below it.
-static const char *grants_strip_directory(const char *path, const char *directory)
-{
-    size_t length = strlen(directory);
-    while (length > 0 && directory[length - 1] == '/')
-        length--;
-    if (strncmp(path, directory, length) != 0 || path[length] != '/')
-        return NULL;
-    path += length;
-    return path + strspn(path, "/");
-}
-
 // Whether `path` is in an allowed directory. `out` returns its path without symbolic links. For a
 // socket, only its directory must exist.
 static bool is_allowed(const struct grants *grants, const char *path, bool socket,
@@ -201,9 +190,9 @@ static bool is_allowed(const struct grants *grants, const char *path, bool socke
     char name[PATH_MAX], whole[PATH_MAX];
     struct stat st;
     for (unsigned i = 0; i < grants->directory_count; i++) {
-        const char *rest = grants_strip_directory(path, grants->directories[i]);
+        const char *rest = path_strip_directory(path, grants->directories[i]);
         if (!rest && realpath(grants->directories[i], whole))
-            rest = grants_strip_directory(path, whole);
+            rest = path_strip_directory(path, whole);
         if (!rest || snprintf(name, sizeof(name), "%s", rest) >= (int)sizeof(name))
             continue;
         if (!socket) {

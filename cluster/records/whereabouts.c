@@ -3,6 +3,7 @@
 #include <fnmatch.h>
 #include <stdio.h>
 
+#include "base/files/path_prefix.h"
 #include "base/json_fields.h"
 #include "base/text/message.h"
 #include "base/text/text_list.h"
@@ -24,12 +25,9 @@ const json_t *whereabouts_pool_of(const json_t *facts, const char *path)
         return found;
     json_array_foreach (json_object_get(facts, "pools"), i, pool) {
         const char *directory = json_field_text(pool, "path");
-        size_t length = strlen(directory);
-        while (length && directory[length - 1] == '/')
-            length--;
-        if (strncmp(whole, directory, length) == 0 && whole[length] == '/' &&
+        if (path_strip_directory(whole, directory) &&
             facts_find_pool(facts, storage_key_of(pool).text) == pool && // not a duplicate name
-            (!found || length > strlen(json_field_text(found, "path"))))
+            (!found || strlen(directory) > strlen(json_field_text(found, "path"))))
             found = pool;
     }
     return found;
