@@ -5,9 +5,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/files/path_prefix.h"
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "base/net/net_reach.h"
@@ -34,7 +36,7 @@ static enum trust_level trust_level_find(const char *name)
 
 enum use { USE_READ, USE_WRITE, USE_TAP, USE_SOCKET, USE_REACH };
 static const char *const use_names[] = {"read", "write", "tap", "socket", "reach"};
-enum { KEY_SIZE = PATH_MAX + 8 };
+enum { KEY_SIZE = PATH_MAX + 8, BASES_LIMIT = 64 };
 
 // Called for a path, interface or address in a configuration. May replace the string.
 typedef int visit_name(void *opaque, char **name, enum use use);
@@ -175,6 +177,15 @@ static int collect_name(void *opaque, char **name, enum use use)
     return 0;
 }
 
+static void path_policy_collect_base(struct collection *all, const char *name,
+                                     enum trust_level trust)
+{
+    char key[KEY_SIZE];
+    snprintf(key, sizeof(key), PATH_RULES_BASE "%s", name);
+    const json_int_t known = json_integer_value(json_object_get(all->names, key));
+    json_object_set_new(all->names, key, json_integer(MAX(known, trust)));
+}
+
 // Returns all paths of a record with their trust levels. `record` may be NULL.
 static json_t *list_names(const struct machine_record *record)
 {
@@ -185,7 +196,18 @@ static json_t *list_names(const struct machine_record *record)
         auto_spec struct machine_spec spec = {0};
         machine_spec_parse(&spec, texts[i], NULL);
         visit_names(&spec, collect_name, &all);
+        for (unsigned k = 0; k < spec.config.disk_count; k++) {
+            const char *base = spec.config.disks[k].base;
+            if (base)
+                path_policy_collect_base(&all, base, trust_level_of(path_policy, USE_READ, base));
+        }
     }
+    const char *key;
+    json_t *level;
+    json_object_foreach (path_policy, key, level)
+        if (path_rules_base_of(key))
+            path_policy_collect_base(&all, path_rules_base_of(key),
+                                     trust_level_find(json_string_value(level)));
     if (record && strpbrk(record->restore, "/:")) // the name of a snapshot is no path
         path_policy_collect(&all, USE_READ, record->restore);
     return all.names;
@@ -215,9 +237,14 @@ char *path_policy_update(const struct machine_record *before, const struct machi
     json_auto_t *old = list_names(before), *names = list_names(after), *path_policy = json_object();
     json_t *value;
     const char *key;
+    // The bases that were attached until now come first, so the limit doesn't drop them.
+    json_object_foreach (old, key, value)
+        if (path_rules_base_of(key) && json_object_size(path_policy) < BASES_LIMIT)
+            json_object_set_new(path_policy, key,
+                                json_string(trust_level_names[json_integer_value(value)]));
     json_object_foreach (names, key, value) {
         const enum trust_level trust = path_policy_level_after(old, key, caller);
-        if (trust > TRUST_OPERATOR)
+        if (trust > TRUST_OPERATOR && !path_rules_base_of(key))
             json_object_set_new(path_policy, key, json_string(trust_level_names[trust]));
     }
     return json_dumps(path_policy, JSON_COMPACT | JSON_SORT_KEYS);
@@ -284,20 +311,11 @@ int path_policy_add_directory(json_t *facts, const char *text, struct error *err
     return facts_append(facts, "directories", offer, err);
 }
 
-// Returns the part of `path` after `directory`, or NULL if it isn't below it.
-static const char *strip_directory(const char *path, const char *directory)
-{
-    size_t length = strcmp(directory, "/") == 0 ? 0 : strlen(directory);
-    if (strncmp(path, directory, length) != 0 || path[length] != '/')
-        return NULL;
-    return path + length + strspn(path + length, "/");
-}
-
 static bool contains(const json_t *offer, const char *whole)
 {
     const char *path = json_string_value(json_object_get(offer, "path"));
     auto_free char *directory = path && *path == '/' ? realpath(path, NULL) : NULL;
-    return directory && strip_directory(whole, directory);
+    return directory && path_strip_directory(whole, directory);
 }
 
 void path_policy_protect(json_t *facts, const char *file)
@@ -396,7 +414,7 @@ static int resolve_name(const json_t *facts, enum trust_level trust, enum use us
     json_array_foreach (json_object_get(facts, "directories"), i, directory) {
         const char *path = json_string_value(json_object_get(directory, "path"));
         const char *role = json_string_value(json_object_get(directory, "role"));
-        const char *file = path ? strip_directory(name, path) : NULL;
+        const char *file = path ? path_strip_directory(name, path) : NULL;
         bool read_only = json_is_true(json_object_get(directory, "read_only"));
         if (file && trust_level_find(role) <= trust && (use == USE_READ || !read_only))
             return confine(path, file, out, err);
@@ -421,7 +439,7 @@ static bool path_policy_is_offered(const json_t *facts, const char *path)
         size_t i;
         json_array_foreach (json_object_get(facts, lists[k]), i, offer)
             if (!json_is_true(json_object_get(offer, "read_only")) &&
-                strip_directory(path, json_field_text(offer, "path")))
+                path_strip_directory(path, json_field_text(offer, "path")))
                 return true;
     }
     return false;
@@ -442,7 +460,7 @@ static int path_policy_add_named(const struct resolution *resolution, enum use u
     if ((use != USE_READ && use != USE_WRITE) || *path != '/' ||
         path_policy_is_offered(resolution->facts, path))
         return 0;
-    if (!made || !strip_directory(path, made))
+    if (!made || !path_strip_directory(path, made))
         return path_rules_add(resolution->rules, path, 0);
     // The user only named the parent directory, with version 0.4.0's `--pool /DIRECTORY`.
     auto_free char *pool = strndup(made, (size_t)(basename(made) - made));
@@ -498,6 +516,23 @@ int path_policy_check_reach(const struct machine_record *record, struct error *e
     return r == -ENOMEM ? error_set(err, ENOMEM, "out of memory") : r;
 }
 
+// Skips the bases that this host doesn't offer, because the machine can run without them.
+static int path_policy_resolve_bases(const json_t *facts, json_t *path_policy, json_t **rules)
+{
+    const char *key;
+    json_t *level;
+    json_object_foreach (path_policy, key, level) {
+        char rule[KEY_SIZE] = PATH_RULES_BASE;
+        const char *name = path_rules_base_of(key);
+        const int length = name ? resolve_name(facts, trust_level_find(json_string_value(level)),
+                                               USE_READ, name, rule + strlen(rule), NULL)
+                                : -1;
+        if (length >= 0 && path_rules_add(rules, rule, (size_t)length) != 0)
+            return -ENOMEM;
+    }
+    return 0;
+}
+
 int path_policy_resolve_spec(const json_t *facts, const char *path_policy,
                              struct machine_spec *spec, struct error *err)
 {
@@ -523,7 +558,8 @@ int path_policy_resolve_spec(const json_t *facts, const char *path_policy,
                                     .rules = &config->path_rules,
                                     .made_directory = made,
                                     .err = err};
-    int r = visit_names(spec, resolve_member, &resolution);
+    const int r = visit_names(spec, resolve_member, &resolution)
+                      ?: path_policy_resolve_bases(facts, all, &config->path_rules);
     return r == -ENOMEM ? error_set(err, ENOMEM, "out of memory") : r;
 }
 

@@ -12,6 +12,9 @@
 // Paths that aren't listed have an operator's trust level. A record without "origins" may use all
 // its paths. No change raises the trust level of an existing path, whoever makes the change.
 // Otherwise an operator could add a file, and wait until root changes the machine's memory size.
+//
+// Snapshots of an overlay still need its base image after the overlay is detached. So each change
+// keeps the bases that the machine has had as "base NAME", with their trust levels.
 #pragma once
 
 #include <jansson.h>

@@ -14,9 +14,9 @@
 #include "base/json_fields.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
-#include "host/pools/pools.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
+#include "vmm/config/path_rules.h"
 #include "vmm/cpu/cpu_model.h"
 
 int snapshot_source_open(struct snapshot_source *source, const struct snapshot_home *home,
@@ -177,17 +177,6 @@ static void source_overlay_close(struct source_overlay *overlay)
 }
 #define auto_overlay __attribute__((cleanup(source_overlay_close)))
 
-// Anyone who can write to the storage directory with a cluster machine's snapshots can forge their
-// records. So the recorded base must be in that directory, which the forger can already read.
-static bool source_may_use_base(const struct snapshot_home *home, const char *base)
-{
-    if (!home->config)
-        return true;
-    const size_t length = pool_storage_length(home->directory);
-    return length && strncmp(base, home->directory, length + 1) == 0 &&
-           !strstr(base + length, "/../") && path_confine(base, length) == 0;
-}
-
 // The base may have moved since the snapshot. The map's header identifies the right file.
 static int source_find_base(const struct snapshot_source *source, const struct disk_config *then,
                             struct block_map_header *header, struct source_overlay *overlay,
@@ -202,11 +191,26 @@ static int source_find_base(const struct snapshot_source *source, const struct d
     overlay->base = now ? now->base : NULL;
     if (overlay->base)
         overlay->base_fd = block_overlay_open_base(then->path, now->base, header, &config, &why);
-    if (overlay->base_fd < 0 && then->base && source_may_use_base(&source->home, then->base)) {
+    struct error *reason = overlay->base ? &(struct error){0} : &why;
+    if (overlay->base_fd < 0 && then->base && !source->home.config) {
         overlay->base = then->base;
-        overlay->is_detached = source->home.config != NULL;
-        overlay->base_fd = block_overlay_open_base(then->path, then->base, header, &config,
-                                                   now && now->base ? &(struct error){0} : &why);
+        overlay->base_fd = block_overlay_open_base(then->path, then->base, header, &config, reason);
+    }
+    // In a cluster, anyone who can write to the pool can forge then->base. Only try the bases that
+    // the machine has had.
+    const char *key;
+    json_t *length;
+    json_object_foreach (source->home.config ? source->home.config->path_rules : NULL, key,
+                         length) {
+        const char *base = path_rules_base_of(key);
+        if (overlay->base_fd >= 0 || !base ||
+            strcmp(basename(base), basename(then->base ?: "")) != 0)
+            continue;
+        if (json_integer_value(length) && path_confine(base, (size_t)json_integer_value(length)))
+            return error_set(err, ENOMEM, "out of memory");
+        overlay->base = base;
+        overlay->is_detached = true;
+        overlay->base_fd = block_overlay_open_base(then->path, base, header, &config, reason);
     }
     return overlay->base_fd < 0 ? error_set(err, why.code, "%s", why.message) : 0;
 }

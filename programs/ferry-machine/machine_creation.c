@@ -360,6 +360,7 @@ static int machine_creation_receive_snapshots(const struct process *p, struct er
     // This host's older snapshots may be overlays, although the disk no longer needs its base. A
     // cluster's record still names that base.
     struct machine_config with_bases = *p->config; // borrows the strings
+    with_bases.path_rules = p->request->grants->devices.path_rules;
     for (unsigned i = 0; p->request->lease && i < with_bases.disk_count; i++) {
         struct disk_config *disk = &with_bases.disks[i];
         const struct disk_config *granted =

@@ -43,21 +43,24 @@ check "and is restored there" eval 'quiet on 1 restore flat before --yes && cont
 invariant "to a standalone disk" cmp "$work/base" "$work/near1/flat.img"
 delete flat
 
-require "an overlay is detached after a snapshot" eval 'create loose --disk near:1M --disk near:loose.img,base=near:flat.base &&
-    quiet on 1 snapshot loose before && quiet on 1 set loose --remove disk1'
+cp "$work/base" "$work/pool/far.base"
+require "overlays with bases in several places are detached after a snapshot" eval 'create loose --disk near:1M \
+    --disk near:loose.img,base=near:flat.base --disk near:far.img,base=data:far.base --disk "near:own.img,base=$work/base" &&
+    quiet on 1 snapshot loose before && quiet on 1 set loose --remove disk1 --remove disk2 --remove disk3'
 check "which doesn't block a migration" eval 'quiet on 1 migrate loose h2 && quiet on 1 migrate loose h1'
 verifies_with_base() {
     record=$(echo "$work"/near1/loose-*.ferry-*/snapshots/before/snapshot.json)
     jq --arg base "$1" '.description.disks[1].base = $base' "$record" >"$work/record" && cp "$work/record" "$record" &&
         on 1 snapshot verify loose
 }
+check "the snapshot finds a base whose pool has moved" verifies_with_base /moved/flat.base
 cp "$work/base" "$work/near1/same" && cp "$work/base" "$work/near1-secret"
-check "its record may name any file in the pool" verifies_with_base "$work/near1/same"
-for outside in "$work/near1-secret" "$work/near1/../near1-secret"; do
-    says "but a forged one can't leave the pool" 1 "*no longer attached*" verifies_with_base "$outside"
+for other in "$work/near1/same" "$work/near1-secret" "$work/near1/../near1-secret"; do
+    says "but a forged record can't name another file" 1 "*no longer attached*" verifies_with_base "$other"
 done
-ln "$work/near1-secret" "$work/near1/linked"
-says "even through a hard link" 1 "*not permitted*" verifies_with_base "$work/near1/linked"
+mv "$work/near1/flat.base" "$work/flat.base"
+says "even one with the same name" 1 "*near1/flat.base*No such file*" verifies_with_base "$work/flat.base"
+mv "$work/flat.base" "$work/near1/flat.base"
 delete loose
 
 require "an overlay with a memory snapshot loses its map" eval 'create broken --disk near:broken.img,base=near:flat.base &&

@@ -195,6 +195,57 @@ START_TEST(a_new_use_of_a_file_raises_nothing)
 }
 END_TEST
 
+#define OVERLAY(base) "{\"disks\": [{\"path\": \"disks:top\", \"base\": \"" base "\"}]}"
+
+static json_t *list_rules(const struct machine_record *machine)
+{
+    auto_spec struct machine_spec spec = {0};
+    json_auto_t *facts = make_facts();
+    ck_assert(!machine_spec_parse(&spec, "{}", NULL) &&
+              !path_policy_resolve_spec(facts, machine->path_policy, &spec, NULL));
+    return json_incref(spec.config.path_rules) ?: json_object();
+}
+
+// Root's later changes don't approve an operator's base, and a former base can't be reattached
+// with root's approval.
+START_TEST(former_bases_keep_their_trust_levels)
+{
+    struct machine_record machine = change(NULL, OVERLAY("/roots"), TRUST_LOCAL);
+    const char *const texts[] = {OVERLAY("/etc/shadow"), OVERLAY("disks:golden"), "{}", "{}"};
+    for (unsigned i = 0; i < 4; i++) {
+        const struct machine_record next =
+            change(&machine, texts[i], i < 2 ? TRUST_OPERATOR : TRUST_LOCAL);
+        ck_assert(path_policy_is_kept(&machine, &next));
+        free(machine.path_policy);
+        machine = next;
+    }
+    json_auto_t *rules = list_rules(&machine);
+    json_auto_t *expected = json_pack("{s:i, s:i}", "base /roots", 0, "base /srv/disks/golden",
+                                      (int)strlen("/srv/disks"));
+    ck_assert(json_equal(rules, expected));
+    ck_assert(!is_local(&machine, "/roots"));
+    ck_assert(!path_policy_is_kept(NULL, &machine));
+    free(machine.path_policy);
+}
+END_TEST
+
+START_TEST(the_list_of_former_bases_is_limited)
+{
+    char texts[70][100];
+    struct machine_record machine = change(NULL, "{}", TRUST_LOCAL);
+    for (unsigned i = 0; i < 70; i++) {
+        snprintf(texts[i], sizeof(texts[i]), OVERLAY("/%02u"), i);
+        const struct machine_record next = change(&machine, texts[i], TRUST_LOCAL);
+        free(machine.path_policy);
+        machine = next;
+    }
+    json_auto_t *rules = list_rules(&machine);
+    ck_assert_uint_eq(json_object_size(rules), 64);
+    ck_assert(json_object_get(rules, "base /68"));
+    free(machine.path_policy);
+}
+END_TEST
+
 START_TEST(root_makes_a_disk_of_an_operator_writable)
 {
     struct machine_record made = change(NULL, "{\"disks\": [" READ_ONLY("/a") "]}", TRUST_OPERATOR);
@@ -334,6 +385,8 @@ int main(void)
     tcase_add_test(tc, only_plain_paths_of_root_keep_their_links);
     tcase_add_test(tc, changes_raise_nothing);
     tcase_add_test(tc, a_new_use_of_a_file_raises_nothing);
+    tcase_add_test(tc, former_bases_keep_their_trust_levels);
+    tcase_add_test(tc, the_list_of_former_bases_is_limited);
     tcase_add_test(tc, root_makes_a_disk_of_an_operator_writable);
     tcase_add_test(tc, only_the_seed_is_a_read_only_disk_with_write_access);
     tcase_add_test(tc, client_hosts_raise_nothing);

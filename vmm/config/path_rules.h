@@ -6,8 +6,9 @@
 // - An operator or a tenant has named the path, whose first LENGTH bytes are a pool or an offered
 //   directory. The path is confined (base/files/confined_path.h).
 // - With a LENGTH of 0, a user of the hosts has named it elsewhere. Each host records its own
-// stable
-//   links (base/files/path_links.h).
+//   stable links (base/files/path_links.h).
+//
+// The key "base PATH" allows snapshots to read a base image that the machine may no longer use.
 #pragma once
 
 #include <jansson.h>
@@ -15,11 +16,15 @@
 
 #include "base/error.h"
 
-#define PATH_RULES_KEY "path_rules"
+#define PATH_RULES_KEY  "path_rules"
+#define PATH_RULES_BASE "base "
 
 // Adds a rule to *rules, which may be NULL at first. Returns 0 or -ENOMEM.
 int path_rules_add(json_t **rules, const char *path, size_t length);
-// Makes this process obey the rules, which may be NULL. Returns 0 or -errno with a message.
+// Returns the rest of a key that starts with PATH_RULES_BASE, or NULL for any other key.
+const char *path_rules_base_of(const char *key);
+// Makes this process obey the rules, which may be NULL. Skips the bases, whose storage may be gone.
+// Returns 0 or -errno with a message.
 int path_rules_apply(const json_t *rules, struct error *err);
 
 // ferry 0.3.0 used a special spelling for confined paths, which its snapshots and records still
