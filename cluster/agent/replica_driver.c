@@ -206,10 +206,10 @@ void replica_driver_report(struct agent_driver *driver, struct agent_slot *slot)
     const uint64_t now = clock_boottime_ns(), failing_ns = json_field_number(report, "failing_ns");
     progress->confirmed_ns = json_field_number(report, "confirmed_ns");
     char *reason = slot->report.reason;
-    if (json_field_flag(report, "has_deleted_disk") && slot->report.view.process == LOCAL_LIVE &&
+    const char *damage = json_field_text(report, "damage");
+    if (damage[0] && slot->report.view.process == LOCAL_LIVE &&
         (!reason[0] || strstr(reason, MISSING_FILE_REASON))) {
-        snprintf(reason, sizeof(slot->report.reason),
-                 "one of its disk files was deleted or replaced. %s",
+        snprintf(reason, sizeof(slot->report.reason), "%s. %s", damage,
                  entry->owner.replica.state == REPLICA_CURRENT && !failing_ns
                      ? "To recover the disk, pause the machine, wait a few seconds, kill it, and "
                        "start it with --from-replica"

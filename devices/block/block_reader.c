@@ -16,7 +16,8 @@ enum { BLOCK = BLOCK_READER_BLOCK, PIECE = BLOCK_READER_PIECE };
 int block_reader_add(struct block_reader *reader, int fd, int map_fd, const char *name,
                      struct error *err)
 {
-    off_t end = lseek(fd, 0, SEEK_END);
+    const bool is_lost_base = fd < 0 && map_fd >= 0 && block_reader_is_complete(reader);
+    off_t end = is_lost_base ? (off_t)reader->layers[0].size : lseek(fd, 0, SEEK_END);
     int r = end < 0 ? -errno : array_reserve(reader->layers, reader->count, reader->capacity);
     if (r) {
         close(fd);
@@ -65,8 +66,7 @@ int block_reader_open(struct block_reader *reader, const struct block_files *fil
         r = error_set(err, EINVAL, "overlay '%s' is missing its map file", name);
     if (!r && map >= 0) {
         rest.fds[BLOCK_IN_BASE] = -1;
-        r = base < 0 ? error_set(err, EINVAL, "overlay '%s' is missing its backing file", name)
-                     : block_reader_add_base(reader, base, map, name, err);
+        r = block_reader_add_base(reader, base, map, name, err);
     }
     block_files_close(&rest);
     if (r)

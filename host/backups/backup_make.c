@@ -243,7 +243,7 @@ static int making_copy_disks(struct making *m, struct error *err)
                                                   .opaque = m};
     bool is_wrong = false;
     m->time_ns = clock_realtime_ns();
-    int r = backup_source_open(&m->source, request->home, m->config, request->client, err);
+    int r = backup_source_open(&m->source, request->home, m->config, request->client, false, err);
     for (unsigned i = 0; i < m->config->disk_count && !r; i++)
         r = making_plan_disk(m, i, err);
     if (!r)

@@ -100,8 +100,18 @@ static int backup_source_open_rest(const struct disk_config *disk, struct block_
     return *base < 0 ? *base : 0;
 }
 
+// Retries a disk that failed to open with `err`, and clears the error if only the base is
+// unavailable. The guest's writes go to the overlay, so a replica can still receive them.
+static int backup_source_open_without_base(struct source_disk *disk, struct error *err)
+{
+    const int r = backup_source_open_rest(disk->config, &disk->files, &disk->base_error);
+    if (disk->files.fds[BLOCK_IN_MAP] >= 0 && r == disk->files.fds[BLOCK_IN_BASE])
+        *err = (struct error){0};
+    return -err->code;
+}
+
 static int backup_source_open_disk(struct source_disk *disk, struct control_client *client,
-                                   struct error *err)
+                                   bool is_for_replica, struct error *err)
 {
     // The cache mode stays, because the page cache can miss a guest's direct writes.
     struct disk_config config = *disk->config;
@@ -128,6 +138,8 @@ static int backup_source_open_disk(struct source_disk *disk, struct control_clie
         r = backup_source_open_rest(disk->config, &disk->files, err);
     else if (disk->files.fds[BLOCK_IN_IMAGE] < 0)
         r = machine_files_open_disk(&config, !disk->is_live, &disk->files, err);
+    if (r && is_for_replica && disk->is_live)
+        r = backup_source_open_without_base(disk, err);
     if (r)
         return r;
     if (!disk->is_live) {
@@ -157,10 +169,11 @@ static void backup_source_load_maps(struct backup_reading *b)
 
 int backup_source_open(struct backup_source *source, const struct snapshot_home *home,
                        const struct machine_config *config, struct control_client *client,
-                       struct error *err)
+                       bool is_for_replica, struct error *err)
 {
     struct backup_reading *b = calloc(1, sizeof(*b));
-    *source = (struct backup_source){.variables_fd = -1, .reading = b};
+    *source =
+        (struct backup_source){.is_for_replica = is_for_replica, .variables_fd = -1, .reading = b};
     if (!b)
         return error_set(err, ENOMEM, "out of memory");
     *b = (struct backup_reading){.home = home,
@@ -182,11 +195,12 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
         source->disks[i].is_deleted = running_disks_has_any(&deleted[i]);
         source->disks[i].why_omitted = backup_source_why_omitted(b, &b->disks[i]);
         if (!source->disks[i].why_omitted)
-            r = backup_source_open_disk(&b->disks[i], client, err);
+            r = backup_source_open_disk(&b->disks[i], client, is_for_replica, err);
         source->disks[i].size = b->disks[i].reader.size;
         source->disks[i].image_fd = b->disks[i].files.fds[BLOCK_IN_IMAGE];
         source->disks[i].map_fd = b->disks[i].files.fds[BLOCK_IN_MAP];
-        if (b->disks[i].files.fds[BLOCK_IN_BASE] >= 0)
+        source->disks[i].lacks_base = !r && b->disks[i].base_error.code;
+        if (source->disks[i].map_fd >= 0)
             source->disks[i].base = config->disks[i].base;
     }
     if (!r && client)
@@ -374,6 +388,8 @@ static int backup_source_read_range(struct backup_reading *b, unsigned index, ui
     int r = block_reader_read(&disk->reader, b->blob, length, offset);
     if (flags >= 0)
         fcntl(image, F_SETFL, flags);
+    if (r == -EBADF && disk->base_error.code)
+        return error_set(err, disk->base_error.code, "%s", disk->base_error.message);
     return r ? error_set_errno(err, -r, "cannot read disk '%s'", disk->config->path) : 0;
 }
 

@@ -38,6 +38,7 @@ struct backup_source_disk {
     int map_fd;              // the same for an overlay's map; otherwise -1
     const char *base;        // NULL unless the image is an overlay that needs this file
     bool is_deleted;         // the running machine's image, map or base is no longer at any path
+    bool lacks_base;         // `base` can't be opened, so only the overlay's blocks can be read
     // After backup_source_plan(): NULL if put() gets only the changes. Otherwise put() gets the
     // whole disk, and this is the reason, such as "the machine didn't stop cleanly".
     const char *why_everything;
@@ -46,8 +47,8 @@ struct backup_source_disk {
 };
 
 struct backup_source {
-    // May be set before the first plan. put() then receives changes in runs of 4 KiB blocks instead
-    // of whole blobs, and the thread keeps its priority.
+    // If set, put() receives changes in runs of 4 KiB blocks instead of whole blobs, the thread
+    // keeps its priority, and a running machine's overlays may lack their bases.
     bool is_for_replica;
     struct backup_source_disk disks[MACHINE_DISKS_LIMIT]; // as in the configuration
     uint64_t read_bytes, planned_bytes; // for progress, without holes; the plan grows in each round
@@ -65,7 +66,7 @@ struct backup_source {
 // The arguments must outlive the source. Close the source even after a failure.
 int backup_source_open(struct backup_source *source, const struct snapshot_home *home,
                        const struct machine_config *config, struct control_client *client,
-                       struct error *err);
+                       bool is_for_replica, struct error *err);
 // Opens the file that a running machine uses as its "kernel", its "initrd" or a read-only disk such
 // as "disk1", if `path` no longer leads to that file. Returns a descriptor, or -1 if the path will
 // do or the process doesn't give the file. `client` may be NULL.

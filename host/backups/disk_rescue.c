@@ -60,7 +60,7 @@ int disk_rescue_export(struct control_client *machine, const char *runtime_dir, 
     for (unsigned i = 0; i < config.disk_count; i++)
         config.disks[i].no_backup = i != rescue.index;
     const struct snapshot_home home = {.runtime_dir = runtime_dir, .machine = name};
-    r = backup_source_open(&rescue.source, &home, &config, machine, err);
+    r = backup_source_open(&rescue.source, &home, &config, machine, false, err);
     if (!r)
         r = disk_export_as(file, disk_rescue_write, &rescue, file, err);
     backup_source_close(&rescue.source);

@@ -1,7 +1,7 @@
 #!/bin/sh
 # test: check kvm namespaces leases
 # A replica that can't catch up because its pool is too small is reported, and recovers once there is space.
-# Then the machine's own drive fails.
+# Then the machine's own drive fails, and so does the drive of a base image.
 security=
 . tests/lib/hosts.sh
 . tests/lib/replicas.sh
@@ -11,6 +11,11 @@ at_exit "umount -l $work/ssd1"
 truncate -s 128M "$work/drive"
 has_drive=false
 mkfs.ext4 -q "$work/drive" && mount -o loop "$work/drive" "$work/ssd2" && has_drive=true && at_exit "umount -l $work/ssd2"
+truncate -s 16M "$work/base-drive"
+for i in 1 2; do mkdir "$work/bases$i" && echo "--host-pool bases=$work/bases$i,local" >>"$work/facts$i"; done
+if $has_drive; then
+    mkfs.ext4 -q "$work/base-drive" && mount -o loop "$work/base-drive" "$work/bases1" && at_exit "umount -l $work/bases1"
+fi
 cp "$shared/testguest.elf" "$work/ssd1"
 require "two hosts and a witness form a cluster" replica_hosts_start
 has_written() { on 3 vm logs db | grep "wrote=$1"; }
@@ -34,6 +39,18 @@ fail_drive() { # FS_IOC_SHUTDOWN
     mountpoint -q "$1" && python3 -c 'import fcntl, os, sys; fcntl.ioctl(os.open(sys.argv[1], 0), 0x8004587D, b"\2\0\0\0")' "$1"
 }
 if $has_drive; then
+    truncate -s 2M "$work/bases1/base.img"
+    require "a guest writes to an overlay" eval 'quiet on 1 vm create thin --wait --kernel "$guest" --append "test=records pause_us=5000" \
+        --memory 32M --disk ssd:thin.img,base=bases:base.img --disk ssd:2M --replica h2 && await replica_is thin current h2'
+    require "the drive with its base fails" fail_drive "$work/bases1"
+    check "which the status reports" await status_warns "'thin'.*base images is missing or unreadable.*--from-replica" 3
+    written=$(($(records_field thin wrote wrote) + 200))
+    require "the guest keeps writing" await eval '[ "$(records_field thin wrote wrote)" -gt $written ]'
+    check "and its replica receives the writes" eval 'quiet on 3 pause thin && await cmp -n 2M "$work/ssd1/thin.img" "$work/ssd2/thin.img"'
+    quiet on 3 kill thin
+    invariant "so the machine recovers without losing them" eval 'quiet on 3 start thin --from-replica --yes && await found_records thin $written'
+    quiet on 3 kill thin && quiet on 3 vm delete thin --wait --yes
+
     require "a stopped machine has its replica on the same drive" eval 'quiet on 1 vm create cold --wait --kernel "$guest" \
         --append test=idle --memory 32M --disk ssd:1M --replica h2 && quiet on 3 kill cold && await replica_is cold exact h2'
     quiet on 3 snapshot db early

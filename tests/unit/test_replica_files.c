@@ -454,7 +454,7 @@ START_TEST(a_log_is_not_replayed_through_a_hard_link_that_is_no_configured_disk)
     ck_assert_int_eq(link(SECOND, "outside"), 0);
     json_array_remove(json_object_get(json_object_get(job, "description"), "disks"), 1);
     replicate_disks(1);
-    ck_assert_int_eq(recover(), -EPERM);
+    ck_assert_int_eq(recover(), -EMLINK);
     ck_assert(scene_reads("outside", "old!"));
 }
 END_TEST
@@ -741,6 +741,37 @@ static void put_variables(const char *owner)
     uuid_parse(owner, &machine);
     variables_owner_claim(fd, &machine);
 }
+
+static const struct {
+    const char *file;
+    int (*work)(void);
+    bool has_pending_update;
+} linked_files[] = {
+    {LOG, .work = apply_update},
+    {DIRECTORY "/variables", .work = apply_update},
+    {DIRECTORY "/variables", recover, .has_pending_update = true},
+    {DIRECTORY "/variables", .work = promote},
+    {SECOND, .work = apply_update},
+    {SECOND, recover, .has_pending_update = true},
+    {"pool/vars", .work = promote},
+};
+
+START_TEST(no_file_is_written_through_a_hard_link)
+{
+    const char *file = linked_files[_i].file;
+    use_variables();
+    make_replica();
+    if (linked_files[_i].has_pending_update)
+        ck_assert_int_eq(run_worker(commit_update, FIRST_EPOCH), 0);
+    put_variables(WEB);
+    scene_put(file, "mine");
+    ck_assert_int_eq(link(file, "outside"), 0);
+    ck_assert_int_eq(run_worker(linked_files[_i].work, FIRST_EPOCH), EMLINK);
+    ck_assert(scene_reads("outside", "mine"));
+    ck_assert_int_eq(unlink("outside"), 0);
+    ck_assert_int_eq(run_worker(linked_files[_i].work, FIRST_EPOCH), 0);
+}
+END_TEST
 
 START_TEST(a_failover_only_replaces_the_machines_own_variables)
 {
@@ -1063,6 +1094,7 @@ int main(void)
                         2 * COUNT(replacements));
     tcase_add_loop_test(tests, files_outside_the_pools_are_neither_written_nor_deleted, 0, 2);
     tcase_add_test(tests, a_log_is_not_replayed_through_a_hard_link_that_is_no_configured_disk);
+    tcase_add_loop_test(tests, no_file_is_written_through_a_hard_link, 0, COUNT(linked_files));
     tcase_add_test(tests, a_new_update_drops_an_unfinished_one);
     tcase_add_test(tests, an_image_is_only_resized_when_the_log_is_replayed);
     tcase_add_test(tests, the_log_is_locked_against_other_workers);

@@ -71,11 +71,12 @@ static int replica_files_fail(int result, struct error *err)
     return result ? error_set_errno(err, -result, "cannot write the replica") : 0;
 }
 
-static int replica_files_open_own(const struct replica_files *replica, const char *name)
+static int replica_files_open_own(const struct replica_files *replica, const char *name,
+                                  struct error *err)
 {
-    const int fd =
-        openat(replica->directory, name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
-    return fd < 0 ? -errno : fd;
+    char path[PATH_MAX];
+    snprintf(path, sizeof(path), "%s/%s", json_field_text(replica->job, "directory"), name);
+    return replica_image_open_file(path, O_CREAT, err);
 }
 
 // Replaces the contents of the file `to`, durably. Returns 0 or -errno.
@@ -245,36 +246,29 @@ static int replica_files_store(int fd, const struct replica_frame *frame, const 
                : file_range_write(fd, payload, frame->length, frame->offset);
 }
 
-// Writes a verified log to the files of its `state`. Returns 0 or -errno.
-static int replica_files_replay(const struct replica_files *replica, const json_t *state,
-                                uint8_t *buffer)
+// Writes a verified log to the open files of its `state`. Returns 0 or -errno.
+static int replica_files_store_log(int log, const json_t *state, const int fds[REPLICA_FIRST_FILE],
+                                   uint8_t *buffer)
 {
     // A receiver may have been killed before it synced the log, which must outlast the replay.
-    int fds[REPLICA_FIRST_FILE], r = fdatasync(replica->log) != 0 ? -errno : 0;
+    int r = fdatasync(log) != 0 ? -errno : 0;
     struct replica_frame frame;
     const json_t *image;
     size_t i;
-    memset(fds, 0xff, sizeof(fds)); // all -1
     json_array_foreach (json_object_get(state, "images"), i, image) {
         const char *path = json_field_text(image, "path");
-        // A disk that has been detached has no path rule, and a hard link could lead out of the
-        // pool.
-        if (!r && !machine_config_find_path(&replica->config, path))
-            r = path_confine(path, pool_storage_length(path));
-        const int fd = path_open(path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW, 0);
-        fds[json_field_number(image, "index") % MACHINE_DISKS_LIMIT] = fd;
-        if (!r && (fd < 0 || ftruncate(fd, (off_t)json_field_number(image, "size")) != 0))
+        const int fd = fds[json_field_number(image, "index") % MACHINE_DISKS_LIMIT];
+        if (!r && ftruncate(fd, (off_t)json_field_number(image, "size")) != 0)
             r = -errno;
         // An overlay's first update includes the blocks of its base, which makes the image flat.
         if (!r && block_overlay_has_map(path))
             r = disk_files_delete_side_file(path, ".map", NULL) ?: sync_directory_of(path);
     }
-    fds[REPLICA_VARIABLES] = replica_files_open_own(replica, "variables");
     if (!r &&
         ftruncate(fds[REPLICA_VARIABLES], (off_t)json_field_number(state, "variables_size")) != 0)
         r = -errno;
     for (uint64_t at = 0; !r;) {
-        if (replica_files_read_log(replica->log, &at, &frame, buffer) <= 0)
+        if (replica_files_read_log(log, &at, &frame, buffer) <= 0)
             r = -EIO;
         else if (frame.type == REPLICA_COMMIT)
             break;
@@ -282,11 +276,30 @@ static int replica_files_replay(const struct replica_files *replica, const json_
             r = replica_files_store(fds[frame.file % REPLICA_FIRST_FILE], &frame,
                                     buffer + REPLICA_HEADER_SIZE);
     }
-    for (i = 0; i < REPLICA_FIRST_FILE; i++) {
-        if (!r && fds[i] >= 0 && fsync(fds[i]) != 0)
+    for (i = 0; i < REPLICA_FIRST_FILE && !r; i++)
+        if (fds[i] >= 0 && fsync(fds[i]) != 0)
             r = -errno;
-        cleanup_close(&fds[i]);
+    return r;
+}
+
+// Opens all files before it changes any. Returns 0, or -errno with a message.
+static int replica_files_replay(const struct replica_files *replica, const json_t *state,
+                                uint8_t *buffer, struct error *err)
+{
+    const json_t *images = json_object_get(state, "images");
+    int fds[REPLICA_FIRST_FILE];
+    memset(fds, 0xff, sizeof(fds)); // all -1
+    int fd = fds[REPLICA_VARIABLES] = replica_files_open_own(replica, "variables", err);
+    for (size_t i = 0; i < json_array_size(images) && fd >= 0; i++) {
+        const json_t *image = json_array_get(images, i);
+        fd = replica_image_open_file(json_field_text(image, "path"), 0, err);
+        fds[json_field_number(image, "index") % MACHINE_DISKS_LIMIT] = fd;
     }
+    const int r =
+        fd < 0 ? fd
+               : replica_files_fail(replica_files_store_log(replica->log, state, fds, buffer), err);
+    for (unsigned i = 0; i < REPLICA_FIRST_FILE; i++)
+        cleanup_close(&fds[i]);
     return r;
 }
 
@@ -324,9 +337,10 @@ int replica_files_apply(struct replica_files *replica, struct error *err)
     json_t *pools = json_object_get(replica->job, "pools");
     int r = buffer ? replica_files_verify_log(replica->log, pools, buffer, &state) : -ENOMEM;
     const bool applies = !r && replica_files_match(state, &replica->config.uuid, false);
+    if (applies && replica_files_replay(replica, state, buffer, err))
+        return -err->code;
     if (applies)
-        r = replica_files_replay(replica, state, buffer)
-                ?: replica_files_save_stamped(replica, state);
+        r = replica_files_save_stamped(replica, state);
     else if (!r && state && replica->state) // the update may have been applied in part
         r = replica_files_save_state(replica, NULL);
     else if (!r && replica->state) // it only allocated blocks. A full pool must not keep the log
@@ -371,10 +385,10 @@ int replica_files_open(struct replica_files *replica, const json_t *job, struct 
         return -err->code;
     const int r = replica_files_make_directory(path);
     replica->directory = r ?: path_open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
-    replica->log =
-        replica->directory < 0 ? replica->directory : replica_files_open_own(replica, "log");
-    if (replica->log < 0 || fsync(replica->directory) != 0)
-        return replica_files_fail(replica->log < 0 ? replica->log : -errno, err);
+    replica->log = replica->directory < 0 ? replica_files_fail(replica->directory, err)
+                                          : replica_files_open_own(replica, "log", err);
+    if (replica->log < 0 || replica_files_fail(fsync(replica->directory) != 0 ? -errno : 0, err))
+        return -err->code;
     struct retry retry = retry_begin(LOCK_MS, 10);
     while (fcntl(replica->log, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK}) != 0)
         if (!retry_pause(&retry))
@@ -438,7 +452,7 @@ static int replica_files_adopt_old_copies(struct replica_files *replica)
     if (!state)
         return 0;
     auto_close int from = path ? path_open(path, O_RDONLY | O_CLOEXEC, 0) : -1;
-    auto_close int to = replica_files_open_own(replica, "variables");
+    auto_close int to = replica_files_open_own(replica, "variables", NULL);
     if (path && replica_files_copy(from, to) != 0)
         return 0;
     return replica_files_save_state(replica, json_incref(state));
@@ -472,10 +486,10 @@ static int replica_files_open_update(struct replica_files *replica, uint64_t *mi
                                   .is_direct = true};
         *missing |= UINT64_C(1) << (REPLICA_FIRST_FILE + i);
     }
-    const int variables = replica_files_open_own(replica, "variables");
+    const int variables = replica_files_open_own(replica, "variables", err);
     replica->files[REPLICA_VARIABLES] =
         (struct replica_file){.fd = variables, .size = BACKUP_VARIABLES_LIMIT};
-    return replica_files_fail(MIN(variables, 0), err);
+    return MIN(variables, 0);
 }
 
 // Returns the bytes that the first copy of an image still needs on the file system `device`.
@@ -821,17 +835,21 @@ int replica_files_describe(json_t *job, json_t **result, struct error *err)
 static int replica_files_install_variables(const struct replica_files *replica, struct error *err)
 {
     const char *path = replica->config.firmware_vars;
-    auto_close int from = replica_files_open_own(replica, "variables");
-    if (!path || lseek(from, 0, SEEK_END) == 0)
+    if (!path)
         return 0;
+    auto_close int from = replica_files_open_own(replica, "variables", err);
+    if (from < 0 || lseek(from, 0, SEEK_END) == 0)
+        return MIN(from, 0);
     if (!pool_was_made_for(path, &replica->config.uuid)) { // it might be another machine's
         if (variables_owner_admit(path, &replica->config.uuid, err))
             return -err->code;
         auto_close int owner = variables_owner_open(path);
         variables_owner_claim(owner, &replica->config.uuid);
     }
-    auto_close int to = path_open(path, O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
-    return replica_files_fail(replica_files_copy(from, to) ?: sync_directory_of(path), err);
+    auto_close int to = replica_image_open_file(path, O_CREAT, err);
+    return to < 0
+               ? to
+               : replica_files_fail(replica_files_copy(from, to) ?: sync_directory_of(path), err);
 }
 
 int replica_files_promote(const json_t *job, uint64_t *time_ms, bool *is_modified,

@@ -13,6 +13,7 @@
 #include "base/files/directory_names.h"
 #include "base/files/file_stamp.h"
 #include "base/files/free_space.h"
+#include "base/files/path_prefix.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
@@ -188,13 +189,9 @@ json_t *replica_images_find_old_copies(const struct replica_files *replica)
 
 static bool replica_image_is_in_pool(const char *path, const json_t *pool)
 {
-    const char *directory = json_field_text(pool, "path");
-    size_t length = strlen(directory);
-    while (length && directory[length - 1] == '/')
-        length--;
-    return !json_field_flag(pool, "shared") && !json_object_get(pool, "type") &&
-           strncmp(path, directory, length) == 0 && path[length] == '/' &&
-           !strstr(path + length, "/../");
+    const char *file = path_strip_directory(path, json_field_text(pool, "path"));
+    return file && !strstr(file - 1, "/../") && !json_field_flag(pool, "shared") &&
+           !json_object_get(pool, "type");
 }
 
 json_t *replica_images_confine(json_t *state, const json_t *pools)
@@ -304,7 +301,7 @@ static int replica_image_create(const char *path, const struct uuid *machine, st
 static void replica_image_seed(const char *path, const char *lost)
 {
     auto_close int from = path_open(lost, O_RDONLY | O_CLOEXEC, 0);
-    auto_close int to = path_open(path, O_WRONLY | O_CLOEXEC, 0);
+    auto_close int to = replica_image_open_file(path, 0, NULL);
     if (from >= 0 && to >= 0 && !replica_image_needs_base(lost) &&
         free_space_check(to, disk_files_measure_copy(lost)) == 0)
         sparse_copy(from, &(struct sparse_writer){.fd = to, .limit = UINT64_MAX});
@@ -376,6 +373,24 @@ static int replica_image_take_over(struct replica_files *replica, const json_t *
     return r;
 }
 
+int replica_image_open_file(const char *path, int flags, struct error *err)
+{
+    struct stat named, opened;
+    const int fd = path_open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY | flags, 0600);
+    const bool exists = lstat(path, &named) == 0;
+    const bool is_linked = exists && S_ISREG(named.st_mode) && named.st_nlink > 1;
+    // Compare the files, because the link could have been removed right after the open.
+    if (exists && !is_linked && fstat(fd, &opened) == 0 && opened.st_dev == named.st_dev &&
+        opened.st_ino == named.st_ino)
+        return fd;
+    cleanup_close(&fd);
+    if (is_linked)
+        return error_set(err, EMLINK,
+                         "cannot write to '%s' because it has another hard link. Remove that link",
+                         path);
+    return error_set_errno(err, fd < 0 ? -fd : ESTALE, "cannot open '%s'", path);
+}
+
 int replica_image_open(struct replica_files *replica, const json_t *image, struct error *err)
 {
     struct found_image found;
@@ -387,10 +402,8 @@ int replica_image_open(struct replica_files *replica, const json_t *image, struc
                           found.evidence.label.branch == found.label.branch;
     if (!is_ready && replica_image_take_over(replica, image, err))
         return -err->code;
-    const int fd = path_open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0);
-    if (fd < 0)
-        return error_set_errno(err, -fd, "cannot open '%s'", path);
-    if (block_image_claim(fd, path, false, err) == 0)
+    const int fd = replica_image_open_file(path, 0, err);
+    if (fd < 0 || block_image_claim(fd, path, false, err) == 0)
         return fd;
     close(fd);
     return -err->code;

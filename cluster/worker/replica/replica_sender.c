@@ -60,7 +60,11 @@ static void replica_sender_report(struct replica_sender *s)
         {0}});
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
         if (s->source.disks[i].is_deleted)
-            json_set_change(report, "has_deleted_disk", true);
+            json_object_set_new(report, "damage",
+                                json_string("one of its disk files was deleted or replaced"));
+        else if (s->source.disks[i].lacks_base && !s->failing_ns)
+            json_object_set_new(report, "damage",
+                                json_string("one of its base images is missing or unreadable"));
     if (s->is_whole)
         json_field_set_number(report, "percent",
                               MIN(99, s->source.read_bytes * 100 / (s->source.planned_bytes | 1)));
@@ -498,8 +502,7 @@ static int replica_sender_open(struct replica_sender *s, struct error *err)
         r = snapshot_op_prepare_disks(&s->op, err) ?: replica_sender_connect(s, err);
     for (unsigned i = 0; i < config->disk_count; i++)
         config->disks[i].no_backup = !(json_field_number(job, "copied") >> i & 1);
-    r = r ?: backup_source_open(&s->source, &s->op.location.home, config, s->op.client, err);
-    s->source.is_for_replica = true;
+    r = r ?: backup_source_open(&s->source, &s->op.location.home, config, s->op.client, true, err);
     return r ?: replica_sender_bind(s, err);
 }
 
