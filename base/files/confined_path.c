@@ -289,9 +289,9 @@ bool private_directory_mark_at(int directory)
 {
     static const char text[] =
         "ferry offers no file below this directory to a cluster's clients.\n";
-    auto_close int fd = openat(directory, PRIVATE_MARKER_FILE,
-                               O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0600);
-    return fd >= 0 && write(fd, text, sizeof(text) - 1) > 0;
+    auto_close int fd =
+        openat(directory, PRIVATE_MARKER_FILE, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    return fd < 0 ? errno == EEXIST : write(fd, text, sizeof(text) - 1) > 0;
 }
 
 bool private_directory_mark(const char *path)

@@ -206,14 +206,18 @@ void replica_driver_report(struct agent_driver *driver, struct agent_slot *slot)
     const uint64_t now = clock_boottime_ns(), failing_ns = json_field_number(report, "failing_ns");
     progress->confirmed_ns = json_field_number(report, "confirmed_ns");
     char *reason = slot->report.reason;
-    const char *damage = json_field_text(report, "damage");
-    if (damage[0] && slot->report.view.process == LOCAL_LIVE &&
+    const bool is_deleted = json_field_flag(report, "has_deleted_disk"),
+               is_updated = entry->owner.replica.state == REPLICA_CURRENT && !failing_ns;
+    if ((is_deleted || (is_updated && json_field_flag(report, "has_missing_base"))) &&
+        slot->report.view.process == LOCAL_LIVE &&
         (!reason[0] || strstr(reason, MISSING_FILE_REASON))) {
-        snprintf(reason, sizeof(slot->report.reason), "%s. %s", damage,
-                 entry->owner.replica.state == REPLICA_CURRENT && !failing_ns
-                     ? "To recover the disk, pause the machine, wait a few seconds, kill it, and "
-                       "start it with --from-replica"
-                     : "To save its data, run `ferry backup` while the machine is still running");
+        snprintf(
+            reason, sizeof(slot->report.reason), "%s%s",
+            is_deleted ? "one of its disk files was deleted or replaced. To "
+                       : "one of its base images is missing or unreadable. Put it back, or to ",
+            is_updated ? "recover the disk, pause the machine, wait a few seconds, kill it, and "
+                         "start it with --from-replica"
+                       : "save its data, run `ferry backup` while the machine is still running");
         slot->report.is_blocked = true;
     }
     // Brief failures are normal, for example until the other host has seen the same records.

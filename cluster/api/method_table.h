@@ -168,7 +168,7 @@ const struct api_method_entry api_methods[] = {
           "the current size in bytes, by ID, of each disk that grows at the next start", OPTIONAL},
          {"origins", API_OBJECT,
           "the path access policy, which records who added each host path (unless an operator "
-          "did): `{\"read /boot/vmlinuz\": \"local\"}`. Keys that start with `base` list the base "
+          "did): `{\"read /boot/vmlinuz\": \"local\"}`. `bases` lists the base "
           "images that snapshots may need",
           OPTIONAL},
          {"cards", API_OBJECTS, "the machine's NICs on cluster networks", OPTIONAL,

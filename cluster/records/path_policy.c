@@ -5,7 +5,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
@@ -177,15 +176,6 @@ static int collect_name(void *opaque, char **name, enum use use)
     return 0;
 }
 
-static void path_policy_collect_base(struct collection *all, const char *name,
-                                     enum trust_level trust)
-{
-    char key[KEY_SIZE];
-    snprintf(key, sizeof(key), PATH_RULES_BASE "%s", name);
-    const json_int_t known = json_integer_value(json_object_get(all->names, key));
-    json_object_set_new(all->names, key, json_integer(MAX(known, trust)));
-}
-
 // Returns all paths of a record with their trust levels. `record` may be NULL.
 static json_t *list_names(const struct machine_record *record)
 {
@@ -196,18 +186,7 @@ static json_t *list_names(const struct machine_record *record)
         auto_spec struct machine_spec spec = {0};
         machine_spec_parse(&spec, texts[i], NULL);
         visit_names(&spec, collect_name, &all);
-        for (unsigned k = 0; k < spec.config.disk_count; k++) {
-            const char *base = spec.config.disks[k].base;
-            if (base)
-                path_policy_collect_base(&all, base, trust_level_of(path_policy, USE_READ, base));
-        }
     }
-    const char *key;
-    json_t *level;
-    json_object_foreach (path_policy, key, level)
-        if (path_rules_base_of(key))
-            path_policy_collect_base(&all, path_rules_base_of(key),
-                                     trust_level_find(json_string_value(level)));
     if (record && strpbrk(record->restore, "/:")) // the name of a snapshot is no path
         path_policy_collect(&all, USE_READ, record->restore);
     return all.names;
@@ -231,22 +210,41 @@ static enum trust_level path_policy_level_after(const json_t *old, const char *k
     return is_lower ? (enum trust_level)json_integer_value(read) : caller;
 }
 
+static void path_policy_add_base(json_t *bases, const char *name)
+{
+    if (name && !json_list_has(bases, name) && json_array_size(bases) < BASES_LIMIT)
+        json_array_append_new(bases, json_string(name));
+}
+
+// Returns a new array of a record's current and former bases, with the most recently used first.
+static json_t *path_policy_list_bases(const struct machine_record *record)
+{
+    json_auto_t *path_policy = path_policy_load(record->path_policy);
+    auto_spec struct machine_spec spec = {0};
+    json_t *bases = json_array(), *name;
+    size_t i;
+    machine_spec_parse(&spec, record->config_text, NULL);
+    for (i = 0; i < spec.config.disk_count; i++)
+        path_policy_add_base(bases, spec.config.disks[i].base);
+    json_array_foreach (json_object_get(path_policy, "bases"), i, name)
+        path_policy_add_base(bases, json_string_value(name));
+    return bases;
+}
+
 char *path_policy_update(const struct machine_record *before, const struct machine_record *after,
                          enum trust_level caller)
 {
     json_auto_t *old = list_names(before), *names = list_names(after), *path_policy = json_object();
     json_t *value;
     const char *key;
-    // The bases that were attached until now come first, so the limit doesn't drop them.
-    json_object_foreach (old, key, value)
-        if (path_rules_base_of(key) && json_object_size(path_policy) < BASES_LIMIT)
-            json_object_set_new(path_policy, key,
-                                json_string(trust_level_names[json_integer_value(value)]));
     json_object_foreach (names, key, value) {
         const enum trust_level trust = path_policy_level_after(old, key, caller);
-        if (trust > TRUST_OPERATOR && !path_rules_base_of(key))
+        if (trust > TRUST_OPERATOR)
             json_object_set_new(path_policy, key, json_string(trust_level_names[trust]));
     }
+    json_auto_t *bases = before ? path_policy_list_bases(before) : NULL;
+    if (json_array_size(bases))
+        json_object_set(path_policy, "bases", bases);
     return json_dumps(path_policy, JSON_COMPACT | JSON_SORT_KEYS);
 }
 
@@ -516,21 +514,18 @@ int path_policy_check_reach(const struct machine_record *record, struct error *e
     return r == -ENOMEM ? error_set(err, ENOMEM, "out of memory") : r;
 }
 
-// Skips the bases that this host doesn't offer, because the machine can run without them.
-static int path_policy_resolve_bases(const json_t *facts, json_t *path_policy, json_t **rules)
+// Adds a rule for a former base, unless an operator couldn't read it on this host. A client host
+// may have written the name, and whoever once approved the file may have reused it since.
+static int path_policy_resolve_base(const json_t *facts, const char *name, json_t **rules)
 {
-    const char *key;
-    json_t *level;
-    json_object_foreach (path_policy, key, level) {
-        char rule[KEY_SIZE] = PATH_RULES_BASE;
-        const char *name = path_rules_base_of(key);
-        const int length = name ? resolve_name(facts, trust_level_find(json_string_value(level)),
-                                               USE_READ, name, rule + strlen(rule), NULL)
-                                : -1;
-        if (length >= 0 && path_rules_add(rules, rule, (size_t)length) != 0)
-            return -ENOMEM;
-    }
-    return 0;
+    char rule[KEY_SIZE] = PATH_RULES_BASE, in_pool[KEY_SIZE];
+    const json_t *pool = whereabouts_pool_of(facts, name);
+    const char *file = pool ? path_strip_directory(name, json_field_text(pool, "path")) : NULL;
+    if (file)
+        snprintf(in_pool, sizeof(in_pool), "%s:%s", json_field_text(pool, "name"), file);
+    const int length = resolve_name(facts, TRUST_OPERATOR, USE_READ, file ? in_pool : name,
+                                    rule + strlen(rule), NULL);
+    return length > 0 ? path_rules_add(rules, rule, (size_t)length) : 0;
 }
 
 int path_policy_resolve_spec(const json_t *facts, const char *path_policy,
@@ -558,8 +553,11 @@ int path_policy_resolve_spec(const json_t *facts, const char *path_policy,
                                     .rules = &config->path_rules,
                                     .made_directory = made,
                                     .err = err};
-    const int r = visit_names(spec, resolve_member, &resolution)
-                      ?: path_policy_resolve_bases(facts, all, &config->path_rules);
+    int r = visit_names(spec, resolve_member, &resolution);
+    const json_t *bases = json_object_get(all, "bases");
+    for (size_t i = 0; i < json_array_size(bases) && !r; i++)
+        r = path_policy_resolve_base(facts, json_string_value(json_array_get(bases, i)) ?: "",
+                                     &config->path_rules);
     return r == -ENOMEM ? error_set(err, ENOMEM, "out of memory") : r;
 }
 

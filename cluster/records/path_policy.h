@@ -14,7 +14,7 @@
 // Otherwise an operator could add a file, and wait until root changes the machine's memory size.
 //
 // Snapshots of an overlay still need its base image after the overlay is detached. So each change
-// keeps the bases that the machine has had as "base NAME", with their trust levels.
+// records the machine's previous bases in the array "bases". They have an operator's trust level.
 #pragma once
 
 #include <jansson.h>

@@ -56,8 +56,8 @@ bool block_reader_is_complete(const struct block_reader *reader);
 // block_reader_add().
 int block_reader_add_base(struct block_reader *reader, int fd, int map_fd, const char *name,
                           struct error *err);
-// Makes a complete reader of a disk's files, and takes them over, also on failure. An overlay may
-// lack its base, in which case reading the base's blocks fails with -EBADF. Returns 0, or -errno
+// Makes a complete reader of a disk's files, and takes them over, also on failure. The base may be
+// missing, in which case reading its blocks fails with -EBADF. Returns 0, or -errno
 // with a message that names `name`.
 int block_reader_open(struct block_reader *reader, const struct block_files *files,
                       const char *name, struct error *err);

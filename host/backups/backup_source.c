@@ -100,12 +100,14 @@ static int backup_source_open_rest(const struct disk_config *disk, struct block_
     return *base < 0 ? *base : 0;
 }
 
-// Retries a disk that failed to open with `err`, and clears the error if only the base is
-// unavailable. The guest's writes go to the overlay, so a replica can still receive them.
+// Retries a disk that failed to open with `err`, and clears the error if only its base is missing
+// or unreadable. The guest's writes go to the overlay, so a replica can still receive them. A
+// modified base remains an error, because it may have corrupted those writes.
 static int backup_source_open_without_base(struct source_disk *disk, struct error *err)
 {
-    const int r = backup_source_open_rest(disk->config, &disk->files, &disk->base_error);
-    if (disk->files.fds[BLOCK_IN_MAP] >= 0 && r == disk->files.fds[BLOCK_IN_BASE])
+    backup_source_open_rest(disk->config, &disk->files, &disk->base_error);
+    const int base = disk->files.fds[BLOCK_IN_BASE];
+    if (base == -ENOENT || base == -EIO)
         *err = (struct error){0};
     return -err->code;
 }
@@ -199,7 +201,7 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
         source->disks[i].size = b->disks[i].reader.size;
         source->disks[i].image_fd = b->disks[i].files.fds[BLOCK_IN_IMAGE];
         source->disks[i].map_fd = b->disks[i].files.fds[BLOCK_IN_MAP];
-        source->disks[i].lacks_base = !r && b->disks[i].base_error.code;
+        source->disks[i].is_base_missing = !r && b->disks[i].base_error.code;
         if (source->disks[i].map_fd >= 0)
             source->disks[i].base = config->disks[i].base;
     }
@@ -233,7 +235,9 @@ void backup_source_close(struct backup_source *source)
 
 uint64_t backup_source_count_data(struct backup_source *source, unsigned disk)
 {
-    return block_reader_count_data(&source->reading->disks[disk].reader);
+    return source->disks[disk].is_base_missing
+               ? 0
+               : block_reader_count_data(&source->reading->disks[disk].reader);
 }
 
 int backup_source_set_changes(struct source_disk *disk, const struct change_map *map,
@@ -295,6 +299,8 @@ int backup_source_plan(struct backup_source *source, unsigned index, const char 
     if (!since)
         result->why_everything = "the disk has no previous backup";
     disk->is_whole = result->why_everything != NULL;
+    if (!r && disk->is_whole && result->is_base_missing)
+        r = error_set(err, disk->base_error.code, "%s", disk->base_error.message);
     disk->is_planned = !r;
     return r;
 }

@@ -38,7 +38,7 @@ struct backup_source_disk {
     int map_fd;              // the same for an overlay's map; otherwise -1
     const char *base;        // NULL unless the image is an overlay that needs this file
     bool is_deleted;         // the running machine's image, map or base is no longer at any path
-    bool lacks_base;         // `base` can't be opened, so only the overlay's blocks can be read
+    bool is_base_missing;    // `base` can't be opened, so only the overlay's blocks can be read
     // After backup_source_plan(): NULL if put() gets only the changes. Otherwise put() gets the
     // whole disk, and this is the reason, such as "the machine didn't stop cleanly".
     const char *why_everything;
@@ -48,7 +48,7 @@ struct backup_source_disk {
 
 struct backup_source {
     // If set, put() receives changes in runs of 4 KiB blocks instead of whole blobs, the thread
-    // keeps its priority, and a running machine's overlays may lack their bases.
+    // keeps its priority, and the bases of a running machine's overlays may be missing.
     bool is_for_replica;
     struct backup_source_disk disks[MACHINE_DISKS_LIMIT]; // as in the configuration
     uint64_t read_bytes, planned_bytes; // for progress, without holes; the plan grows in each round
@@ -71,7 +71,8 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
 // as "disk1", if `path` no longer leads to that file. Returns a descriptor, or -1 if the path will
 // do or the process doesn't give the file. `client` may be NULL.
 int backup_source_borrow_file(struct control_client *client, const char *what, const char *path);
-// Returns how many bytes of an open disk, including its base, may be data.
+// Returns how many bytes of an open disk, including its base, may be data, or 0 if the base is
+// missing.
 uint64_t backup_source_count_data(struct backup_source *source, unsigned disk);
 // Includes a disk in the backup, and finds what has changed since an earlier backup's point.
 // `since` may be any text, or NULL for everything.

@@ -196,8 +196,8 @@ static int source_find_base(const struct snapshot_source *source, const struct d
         overlay->base = then->base;
         overlay->base_fd = block_overlay_open_base(then->path, then->base, header, &config, reason);
     }
-    // In a cluster, anyone who can write to the pool can forge then->base. Only try the bases that
-    // the machine has had.
+    // In a cluster, anyone who can write to the pool can forge then->base, so only try the bases
+    // from the machine's record.
     const char *key;
     json_t *length;
     json_object_foreach (source->home.config ? source->home.config->path_rules : NULL, key,
@@ -206,7 +206,7 @@ static int source_find_base(const struct snapshot_source *source, const struct d
         if (overlay->base_fd >= 0 || !base ||
             strcmp(basename(base), basename(then->base ?: "")) != 0)
             continue;
-        if (json_integer_value(length) && path_confine(base, (size_t)json_integer_value(length)))
+        if (path_confine(base, (size_t)json_integer_value(length)))
             return error_set(err, ENOMEM, "out of memory");
         overlay->base = base;
         overlay->is_detached = true;

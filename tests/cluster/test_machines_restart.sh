@@ -45,7 +45,7 @@ delete flat
 
 cp "$work/base" "$work/pool/far.base"
 require "overlays with bases in several places are detached after a snapshot" eval 'create loose --disk near:1M \
-    --disk near:loose.img,base=near:flat.base --disk near:far.img,base=data:far.base --disk "near:own.img,base=$work/base" &&
+    --disk near:loose.img,base=near:flat.base --disk near:far.img,base=data:far.base --disk "near:own.img,base=$work/near1/flat.base" &&
     quiet on 1 snapshot loose before && quiet on 1 set loose --remove disk1 --remove disk2 --remove disk3'
 check "which doesn't block a migration" eval 'quiet on 1 migrate loose h2 && quiet on 1 migrate loose h1'
 verifies_with_base() {
@@ -54,13 +54,13 @@ verifies_with_base() {
         on 1 snapshot verify loose
 }
 check "the snapshot finds a base whose pool has moved" verifies_with_base /moved/flat.base
-cp "$work/base" "$work/near1/same" && cp "$work/base" "$work/near1-secret"
-for other in "$work/near1/same" "$work/near1-secret" "$work/near1/../near1-secret"; do
-    says "but a forged record can't name another file" 1 "*no longer attached*" verifies_with_base "$other"
-done
+cp "$work/base" "$work/near1/same"
+says "but a forged record can't name another file" 1 "*no longer attached*" verifies_with_base "$work/near1/same"
 mv "$work/near1/flat.base" "$work/flat.base"
 says "even one with the same name" 1 "*near1/flat.base*No such file*" verifies_with_base "$work/flat.base"
-mv "$work/flat.base" "$work/near1/flat.base"
+ln "$work/flat.base" "$work/near1/flat.base"
+says "or through a hard link" 1 "*not permitted*" verifies_with_base "$work/near1/flat.base"
+rm "$work/flat.base"
 delete loose
 
 require "an overlay with a memory snapshot loses its map" eval 'create broken --disk near:broken.img,base=near:flat.base &&

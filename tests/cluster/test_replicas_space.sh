@@ -38,17 +38,29 @@ invariant "with the same contents" eval 'quiet on 3 stop db && await replica_is 
 fail_drive() { # FS_IOC_SHUTDOWN
     mountpoint -q "$1" && python3 -c 'import fcntl, os, sys; fcntl.ioctl(os.open(sys.argv[1], 0), 0x8004587D, b"\2\0\0\0")' "$1"
 }
+replica_matches_overlay() {
+    python3 -c 'import sys
+base, overlay, replica = (open(path, "rb") for path in sys.argv[1:])
+while below := base.read(4096):
+    above = overlay.read(4096)
+    is_record = any(above[:8]) and above[:8] == above[-8:]
+    assert replica.read(4096) == (above if is_record else below)' "$work/base.img" "$work/ssd1/thin.img" "$work/ssd2/thin.img"
+}
 if $has_drive; then
-    truncate -s 2M "$work/bases1/base.img"
-    require "a guest writes to an overlay" eval 'quiet on 1 vm create thin --wait --kernel "$guest" --append "test=records pause_us=5000" \
-        --memory 32M --disk ssd:thin.img,base=bases:base.img --disk ssd:2M --replica h2 && await replica_is thin current h2'
+    # Only the padding is random, so the guest sees no records in these blocks.
+    python3 -c 'import os; os.write(1, b"".join(bytes(16) + os.urandom(4072) + bytes(8) for _ in range(2560)))' >"$work/base.img"
+    cp "$work/base.img" "$work/bases1"
+    require "a guest writes to an overlay" eval 'quiet on 1 vm create thin --wait --kernel "$guest" --append "test=records pause_us=20000" \
+        --memory 32M --disk ssd:thin.img,base=bases:base.img --disk ssd:10M --replica h2 && await replica_is thin current h2'
     require "the drive with its base fails" fail_drive "$work/bases1"
     check "which the status reports" await status_warns "'thin'.*base images is missing or unreadable.*--from-replica" 3
-    written=$(($(records_field thin wrote wrote) + 200))
+    written=$(($(records_field thin wrote wrote) + 50))
     require "the guest keeps writing" await eval '[ "$(records_field thin wrote wrote)" -gt $written ]'
-    check "and its replica receives the writes" eval 'quiet on 3 pause thin && await cmp -n 2M "$work/ssd1/thin.img" "$work/ssd2/thin.img"'
+    check "and its replica receives the writes" eval 'quiet on 3 pause thin && await replica_matches_overlay'
+    written=$(records_field thin wrote wrote)
     quiet on 3 kill thin
-    invariant "so the machine recovers without losing them" eval 'quiet on 3 start thin --from-replica --yes && await found_records thin $written'
+    invariant "without losing the base's blocks" replica_matches_overlay
+    invariant "so the machine recovers with every write" eval 'quiet on 3 start thin --from-replica --yes && await found_records thin $written'
     quiet on 3 kill thin && quiet on 3 vm delete thin --wait --yes
 
     require "a stopped machine has its replica on the same drive" eval 'quiet on 1 vm create cold --wait --kernel "$guest" \

@@ -206,42 +206,43 @@ static json_t *list_rules(const struct machine_record *machine)
     return json_incref(spec.config.path_rules) ?: json_object();
 }
 
-// Root's later changes don't approve an operator's base, and a former base can't be reattached
-// with root's approval.
-START_TEST(former_bases_keep_their_trust_levels)
+START_TEST(only_former_bases_that_an_operator_could_read_get_a_rule)
 {
-    struct machine_record machine = change(NULL, OVERLAY("/roots"), TRUST_LOCAL);
-    const char *const texts[] = {OVERLAY("/etc/shadow"), OVERLAY("disks:golden"), "{}", "{}"};
-    for (unsigned i = 0; i < 4; i++) {
-        const struct machine_record next =
-            change(&machine, texts[i], i < 2 ? TRUST_OPERATOR : TRUST_LOCAL);
-        ck_assert(path_policy_is_kept(&machine, &next));
+    const char *const texts[] = {OVERLAY("/etc/shadow"),
+                                 OVERLAY("disks:named"),
+                                 OVERLAY("/srv/disks/absolute"),
+                                 OVERLAY("disks:../secret"),
+                                 "{}",
+                                 "{}"};
+    struct machine_record machine = change(NULL, "{}", TRUST_LOCAL);
+    for (unsigned i = 0; i < 6; i++) {
+        const struct machine_record next = change(&machine, texts[i], TRUST_LOCAL);
         free(machine.path_policy);
         machine = next;
     }
+    const int length = (int)strlen("/srv/disks");
     json_auto_t *rules = list_rules(&machine);
-    json_auto_t *expected = json_pack("{s:i, s:i}", "base /roots", 0, "base /srv/disks/golden",
-                                      (int)strlen("/srv/disks"));
+    json_auto_t *expected = json_pack("{s:i, s:i}", "base /srv/disks/named", length,
+                                      "base /srv/disks/absolute", length);
     ck_assert(json_equal(rules, expected));
-    ck_assert(!is_local(&machine, "/roots"));
-    ck_assert(!path_policy_is_kept(NULL, &machine));
     free(machine.path_policy);
 }
 END_TEST
 
-START_TEST(the_list_of_former_bases_is_limited)
+START_TEST(the_oldest_former_bases_are_forgotten)
 {
     char texts[70][100];
     struct machine_record machine = change(NULL, "{}", TRUST_LOCAL);
     for (unsigned i = 0; i < 70; i++) {
-        snprintf(texts[i], sizeof(texts[i]), OVERLAY("/%02u"), i);
+        snprintf(texts[i], sizeof(texts[i]), OVERLAY("disks:%u"), i);
         const struct machine_record next = change(&machine, texts[i], TRUST_LOCAL);
         free(machine.path_policy);
         machine = next;
     }
     json_auto_t *rules = list_rules(&machine);
     ck_assert_uint_eq(json_object_size(rules), 64);
-    ck_assert(json_object_get(rules, "base /68"));
+    ck_assert(json_object_get(rules, "base /srv/disks/68") &&
+              json_object_get(rules, "base /srv/disks/5"));
     free(machine.path_policy);
 }
 END_TEST
@@ -385,8 +386,8 @@ int main(void)
     tcase_add_test(tc, only_plain_paths_of_root_keep_their_links);
     tcase_add_test(tc, changes_raise_nothing);
     tcase_add_test(tc, a_new_use_of_a_file_raises_nothing);
-    tcase_add_test(tc, former_bases_keep_their_trust_levels);
-    tcase_add_test(tc, the_list_of_former_bases_is_limited);
+    tcase_add_test(tc, only_former_bases_that_an_operator_could_read_get_a_rule);
+    tcase_add_test(tc, the_oldest_former_bases_are_forgotten);
     tcase_add_test(tc, root_makes_a_disk_of_an_operator_writable);
     tcase_add_test(tc, only_the_seed_is_a_read_only_disk_with_write_access);
     tcase_add_test(tc, client_hosts_raise_nothing);

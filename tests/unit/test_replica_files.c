@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/files/file_stamp.h"
 #include "base/json_fields.h"
 #include "cluster/worker/replica/replica_images.h"
@@ -447,15 +448,25 @@ START_TEST(files_outside_the_pools_are_neither_written_nor_deleted)
 }
 END_TEST
 
-START_TEST(a_log_is_not_replayed_through_a_hard_link_that_is_no_configured_disk)
+START_TEST(a_log_is_not_replayed_to_a_linked_or_private_file_that_is_no_configured_disk)
 {
     make_replica();
     ck_assert_int_eq(run_worker(commit_update, FIRST_EPOCH), 0);
-    ck_assert_int_eq(link(SECOND, "outside"), 0);
+    ck_assert(_i ? private_directory_mark("pool") : link(SECOND, "outside") == 0);
     json_array_remove(json_object_get(json_object_get(job, "description"), "disks"), 1);
     replicate_disks(1);
-    ck_assert_int_eq(recover(), -EMLINK);
-    ck_assert(scene_reads("outside", "old!"));
+    ck_assert_int_eq(recover(), _i ? -EPERM : -EMLINK);
+    ck_assert(scene_reads(SECOND, "old!"));
+}
+END_TEST
+
+START_TEST(planted_links_are_not_overwritten_as_side_files)
+{
+    scene_put("outside", "mine");
+    ck_assert_int_eq(mkdir("pool/.replicas", 0700), 0);
+    ck_assert_int_eq(link("outside", _i ? SECOND ".epoch" : "pool/.replicas/.ferry-private"), 0);
+    ck_assert_int_eq(run_worker(apply_update, FIRST_EPOCH), _i ? EMLINK : 0);
+    ck_assert(scene_reads("outside", "mine"));
 }
 END_TEST
 
@@ -715,7 +726,7 @@ START_TEST(a_read_only_file_is_never_replaced)
         scene_put("pool/kernel", existing);
         auto_close int fd = open("pool/kernel", O_RDONLY | O_CLOEXEC);
         json_t *wanted = json_array_get(json_object_get(request, "files"), 0);
-        json_field_set_number(wanted, "digest", replica_files_identify(fd, "pool/kernel", &err));
+        json_field_set_number(wanted, "digest", replica_image_identify(fd, "pool/kernel", &err));
         change(wanted, read_only_files[_i].wanted);
     }
     ck_assert_int_eq(run_worker(apply_update, FIRST_EPOCH), read_only_files[_i].result);
@@ -1093,7 +1104,9 @@ int main(void)
     tcase_add_loop_test(tests, a_replaced_image_is_neither_overwritten_nor_promoted, 0,
                         2 * COUNT(replacements));
     tcase_add_loop_test(tests, files_outside_the_pools_are_neither_written_nor_deleted, 0, 2);
-    tcase_add_test(tests, a_log_is_not_replayed_through_a_hard_link_that_is_no_configured_disk);
+    tcase_add_loop_test(
+        tests, a_log_is_not_replayed_to_a_linked_or_private_file_that_is_no_configured_disk, 0, 2);
+    tcase_add_loop_test(tests, planted_links_are_not_overwritten_as_side_files, 0, 2);
     tcase_add_loop_test(tests, no_file_is_written_through_a_hard_link, 0, COUNT(linked_files));
     tcase_add_test(tests, a_new_update_drops_an_unfinished_one);
     tcase_add_test(tests, an_image_is_only_resized_when_the_log_is_replayed);

@@ -8,7 +8,7 @@
 // - With a LENGTH of 0, a user of the hosts has named it elsewhere. Each host records its own
 //   stable links (base/files/path_links.h).
 //
-// The key "base PATH" allows snapshots to read a base image that the machine may no longer use.
+// The key "base PATH" allows snapshots to read a former base image, which they must confine.
 #pragma once
 
 #include <jansson.h>
@@ -23,8 +23,8 @@
 int path_rules_add(json_t **rules, const char *path, size_t length);
 // Returns the rest of a key that starts with PATH_RULES_BASE, or NULL for any other key.
 const char *path_rules_base_of(const char *key);
-// Makes this process obey the rules, which may be NULL. Skips the bases, whose storage may be gone.
-// Returns 0 or -errno with a message.
+// Applies the rules, which may be NULL, to this process. Skips former bases, because the machine
+// may now use them with a higher trust level. Returns 0 or -errno with a message.
 int path_rules_apply(const json_t *rules, struct error *err);
 
 // ferry 0.3.0 used a special spelling for confined paths, which its snapshots and records still

@@ -56,42 +56,6 @@ static uint64_t disk_epoch_undecided(uint64_t epoch)
     return epoch >> 32 << 32;
 }
 
-int disk_epoch_open(int image_fd, const char *path, bool create, struct error *err)
-{
-    struct stat st;
-    char name[PATH_MAX];
-    if (image_fd >= 0 && fstat(image_fd, &st) < 0)
-        return error_set_errno(err, errno, "cannot access disk image '%s'", path);
-    if (image_fd >= 0 && !S_ISREG(st.st_mode))
-        return error_set(err, ENOTSUP,
-                         "disk '%s' is not a regular file. Cluster machines can only write to "
-                         "files, because device locks aren't visible to other hosts",
-                         path);
-    if (snprintf(name, sizeof(name), "%s.epoch", path) >= (int)sizeof(name))
-        return error_set(err, ENAMETOOLONG,
-                         "disk image '%s': the path is too long to append '.epoch'", path);
-    int fd = path_open(name, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0);
-    if (fd >= 0)
-        return fd;
-    if (fd != -ENOENT)
-        return error_set_errno(err, -fd, "cannot open disk ownership record '%s'", name);
-    if (!create)
-        return error_set(err, ENOENT,
-                         "cannot verify that '%s' belongs to this machine: its metadata file "
-                         "(.epoch) is missing. Check that the storage is mounted, or detach and "
-                         "reattach the disk",
-                         path);
-    fd = path_open(name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
-    if (fd < 0)
-        return error_set_errno(err, -fd, "cannot create '%s'", name);
-    int r = sync_directory_of(name);
-    if (r < 0) {
-        close(fd);
-        return error_set_errno(err, -r, "cannot create '%s'", name);
-    }
-    return fd;
-}
-
 // LVM's names in /dev are links, and only root can make some there.
 static int open_existing(const char *name, int flags)
 {
@@ -157,6 +121,54 @@ static int disk_epoch_read_record(int fd, struct record *newest, unsigned *slot)
     if (found)
         return 1;
     return has_only_zeros(fd) ? 0 : -EBADMSG;
+}
+
+// A corrupt epoch file may be overwritten, so a planted link could destroy any file.
+static bool disk_epoch_is_foreign_link(int fd)
+{
+    struct stat st;
+    return fstat(fd, &st) == 0 && st.st_nlink > 1 &&
+           disk_epoch_read_record(fd, &(struct record){0}, &(unsigned){0}) == -EBADMSG;
+}
+
+int disk_epoch_open(int image_fd, const char *path, bool create, struct error *err)
+{
+    struct stat st;
+    char name[PATH_MAX];
+    if (image_fd >= 0 && fstat(image_fd, &st) < 0)
+        return error_set_errno(err, errno, "cannot access disk image '%s'", path);
+    if (image_fd >= 0 && !S_ISREG(st.st_mode))
+        return error_set(err, ENOTSUP,
+                         "disk '%s' is not a regular file. Cluster machines can only write to "
+                         "files, because device locks aren't visible to other hosts",
+                         path);
+    if (snprintf(name, sizeof(name), "%s.epoch", path) >= (int)sizeof(name))
+        return error_set(err, ENAMETOOLONG,
+                         "disk image '%s': the path is too long to append '.epoch'", path);
+    int fd = path_open(name, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0);
+    if (fd >= 0 && disk_epoch_is_foreign_link(fd)) {
+        close(fd);
+        return error_set(err, EMLINK, "'%s' is a hard link to an unrelated file. Delete it", name);
+    }
+    if (fd >= 0)
+        return fd;
+    if (fd != -ENOENT)
+        return error_set_errno(err, -fd, "cannot open disk ownership record '%s'", name);
+    if (!create)
+        return error_set(err, ENOENT,
+                         "cannot verify that '%s' belongs to this machine: its metadata file "
+                         "(.epoch) is missing. Check that the storage is mounted, or detach and "
+                         "reattach the disk",
+                         path);
+    fd = path_open(name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
+    if (fd < 0)
+        return error_set_errno(err, -fd, "cannot create '%s'", name);
+    int r = sync_directory_of(name);
+    if (r < 0) {
+        close(fd);
+        return error_set_errno(err, -r, "cannot create '%s'", name);
+    }
+    return fd;
 }
 
 static int disk_epoch_open_beside(const char *path)

@@ -5,7 +5,6 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/crc32c.h"
 #include "base/files/confined_path.h"
@@ -20,7 +19,6 @@
 #include "base/units.h"
 #include "cluster/worker/replica/replica_images.h"
 #include "cluster/worker/replica/replica_job.h"
-#include "devices/block/block_base.h"
 #include "devices/block/block_overlay.h"
 #include "host/backups/backup_source.h"
 #include "host/disks/disk_files_managed.h"
@@ -44,24 +42,6 @@ uint32_t replica_files_digest(int fd)
          at += (uint64_t)n)
         digest = crc32c(digest, buffer, (size_t)n);
     return digest;
-}
-
-int64_t replica_files_identify(int fd, const char *path, struct error *err)
-{
-    // Only large files have a cache on disk, and an idle machine must not keep reading the others.
-    static struct block_digest known[REPLICA_FILES_LIMIT];
-    static unsigned next;
-    struct block_map_header header = {0};
-    const struct file_stamp stamp = file_stamp_read(path);
-    for (unsigned i = 0; i < REPLICA_FILES_LIMIT; i++)
-        if (known[i].is_known && file_stamp_equal(&known[i].stamp, &stamp))
-            return (int64_t)(bytes_get_u64(known[i].sha256) >> 1);
-    if (block_base_describe(fd, path, &header, err))
-        return error_set(err, err->code, "cannot read '%s': %s", basename(path),
-                         err->code == EBUSY ? "another program is modifying it"
-                                            : strerror(err->code));
-    known[next++ % REPLICA_FILES_LIMIT] = header.base_digest;
-    return (int64_t)(bytes_get_u64(header.base_digest.sha256) >> 1);
 }
 
 static int replica_files_fail(int result, struct error *err)
@@ -292,7 +272,11 @@ static int replica_files_replay(const struct replica_files *replica, const json_
     int fd = fds[REPLICA_VARIABLES] = replica_files_open_own(replica, "variables", err);
     for (size_t i = 0; i < json_array_size(images) && fd >= 0; i++) {
         const json_t *image = json_array_get(images, i);
-        fd = replica_image_open_file(json_field_text(image, "path"), 0, err);
+        const char *path = json_field_text(image, "path");
+        // A detached disk has no path rule, and a forged log could name one of ferry's own files.
+        const bool is_listed = machine_config_find_path(&replica->config, path);
+        fd = replica_files_fail(is_listed ? 0 : path_confine(path, pool_storage_length(path)), err)
+                 ?: replica_image_open_file(path, 0, err);
         fds[json_field_number(image, "index") % MACHINE_DISKS_LIMIT] = fd;
     }
     const int r =
@@ -642,7 +626,7 @@ static int replica_files_sync_direct(const struct replica_files *replica)
         const char *path = json_string_value(json_array_get(paths, i - REPLICA_FIRST_FILE));
         r = disk_files_link(file->fd, path);
         if (!r) // read it now, or the next update would stall
-            replica_files_identify(file->fd, path, &(struct error){0});
+            replica_image_identify(file->fd, path, &(struct error){0});
     }
     return r;
 }

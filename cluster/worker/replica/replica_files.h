@@ -60,9 +60,6 @@ int replica_files_invalidate(struct replica_files *replica, const char *path, st
 
 // Returns the CRC-32C of a file, or of as much of it as can be read.
 uint32_t replica_files_digest(int fd);
-// Returns 63 bits of the digest of a read-only file that is open as `fd`, or -errno with a message.
-// The file is only read again after it has changed.
-int64_t replica_files_identify(int fd, const char *path, struct error *err);
 
 // Turns the replica into disks that a forced start can claim. If no update has arrived since the
 // hosts swapped roles, it uses this host's old copies. The job, from replica_describe_job(), also

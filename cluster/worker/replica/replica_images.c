@@ -7,6 +7,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/confined_path.h"
@@ -16,6 +17,7 @@
 #include "base/files/path_prefix.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
+#include "devices/block/block_base.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files_managed.h"
@@ -376,8 +378,10 @@ static int replica_image_take_over(struct replica_files *replica, const json_t *
 int replica_image_open_file(const char *path, int flags, struct error *err)
 {
     struct stat named, opened;
+    const char *name = "";
     const int fd = path_open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY | flags, 0600);
-    const bool exists = lstat(path, &named) == 0;
+    auto_close int parent = path_open_parent(path, &name);
+    const bool exists = fstatat(parent, name, &named, AT_SYMLINK_NOFOLLOW) == 0;
     const bool is_linked = exists && S_ISREG(named.st_mode) && named.st_nlink > 1;
     // Compare the files, because the link could have been removed right after the open.
     if (exists && !is_linked && fstat(fd, &opened) == 0 && opened.st_dev == named.st_dev &&
@@ -385,10 +389,12 @@ int replica_image_open_file(const char *path, int flags, struct error *err)
         return fd;
     cleanup_close(&fd);
     if (is_linked)
-        return error_set(err, EMLINK,
-                         "cannot write to '%s' because it has another hard link. Remove that link",
-                         path);
-    return error_set_errno(err, fd < 0 ? -fd : ESTALE, "cannot open '%s'", path);
+        return error_set(
+            err, EMLINK,
+            "'%s' has multiple hard links. Find the others with `find -samefile` and remove them",
+            path);
+    return fd < 0 ? error_set_errno(err, -fd, "cannot open '%s'", path)
+                  : error_set(err, ESTALE, "'%s' was replaced while it was being opened", path);
 }
 
 int replica_image_open(struct replica_files *replica, const json_t *image, struct error *err)
@@ -426,6 +432,24 @@ int replica_image_promote(const struct replica_files *replica, const json_t *ima
                              json_field_number(replica->job, "epoch"), err);
 }
 
+int64_t replica_image_identify(int fd, const char *path, struct error *err)
+{
+    // Only large files have a cache on disk, and an idle machine must not keep reading the others.
+    static struct block_digest known[REPLICA_FILES_LIMIT];
+    static unsigned next;
+    struct block_map_header header = {0};
+    const struct file_stamp stamp = file_stamp_read(path);
+    for (unsigned i = 0; i < REPLICA_FILES_LIMIT; i++)
+        if (known[i].is_known && file_stamp_equal(&known[i].stamp, &stamp))
+            return (int64_t)(bytes_get_u64(known[i].sha256) >> 1);
+    if (block_base_describe(fd, path, &header, err))
+        return error_set(err, err->code, "cannot read '%s': %s", basename(path),
+                         err->code == EBUSY ? "another program is modifying it"
+                                            : strerror(err->code));
+    known[next++ % REPLICA_FILES_LIMIT] = header.base_digest;
+    return (int64_t)(bytes_get_u64(header.base_digest.sha256) >> 1);
+}
+
 int replica_image_open_read_only(const struct replica_files *replica, const char *path,
                                  const json_t *wanted, struct error *err)
 {
@@ -437,7 +461,7 @@ int replica_image_open_read_only(const struct replica_files *replica, const char
                          basename(path));
     if (existing >= 0 &&
         (uint64_t)lseek(existing, 0, SEEK_END) == json_field_number(wanted, "size")) {
-        const int64_t digest = replica_files_identify(existing, path, err);
+        const int64_t digest = replica_image_identify(existing, path, err);
         if (digest < 0 || (uint64_t)digest == json_field_number(wanted, "digest"))
             return digest < 0 ? (int)digest : -ENOENT;
     }

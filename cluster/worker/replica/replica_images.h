@@ -23,6 +23,9 @@ int replica_image_open_file(const char *path, int flags, struct error *err);
 // Opens and locks the image for an entry of the update's "images", after making sure that the file
 // at its path belongs to the replica. Returns a descriptor, or -errno with a message.
 int replica_image_open(struct replica_files *replica, const json_t *image, struct error *err);
+// Returns 63 bits of the digest of a read-only file that is open as `fd`, or -errno with a message.
+// The file is only read again after it has changed.
+int64_t replica_image_identify(int fd, const char *path, struct error *err);
 // Returns a new unnamed file if the read-only file at `path` is missing, and -ENOENT if it matches
 // `wanted`, an entry of the update's "files". Otherwise returns another -errno with a message.
 int replica_image_open_read_only(const struct replica_files *replica, const char *path,

@@ -16,6 +16,7 @@
 #include "base/json_fields.h"
 #include "base/wait_ready.h"
 #include "cluster/worker/replica/replica_files.h"
+#include "cluster/worker/replica/replica_images.h"
 #include "cluster/worker/replica/replica_job.h"
 #include "cluster/worker/snapshot_op.h"
 #include "devices/block/block_overlay.h"
@@ -58,13 +59,12 @@ static void replica_sender_report(struct replica_sender *s)
         {"sent_bytes", json_integer(s->link.sent_bytes)},
         {"paused_ns", json_integer(s->paused_ns)},
         {0}});
-    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++) {
         if (s->source.disks[i].is_deleted)
-            json_object_set_new(report, "damage",
-                                json_string("one of its disk files was deleted or replaced"));
-        else if (s->source.disks[i].lacks_base && !s->failing_ns)
-            json_object_set_new(report, "damage",
-                                json_string("one of its base images is missing or unreadable"));
+            json_set_change(report, "has_deleted_disk", true);
+        if (s->source.disks[i].is_base_missing)
+            json_set_change(report, "has_missing_base", true);
+    }
     if (s->is_whole)
         json_field_set_number(report, "percent",
                               MIN(99, s->source.read_bytes * 100 / (s->source.planned_bytes | 1)));
@@ -305,7 +305,7 @@ static json_t *replica_sender_describe(struct replica_sender *s, struct error *e
         }
         auto_close int fd = replica_sender_open_file(json_string_value(path), err);
         const int64_t digest =
-            fd < 0 ? fd : replica_files_identify(fd, json_string_value(path), err);
+            fd < 0 ? fd : replica_image_identify(fd, json_string_value(path), err);
         if (digest < 0)
             return NULL;
         json_array_append_new(files,

@@ -20,6 +20,7 @@
 //   time_ms         the time of the replica's state, for display (CLOCK_REALTIME); 0: it has none
 //   percent         only while whole disks are being copied or compared
 //   problem         why updates have been failing since `failing_ns`, or ""
-//   damage          why the running machine couldn't start from its own disks again, if so
+//   has_deleted_disk         a disk's file was deleted or replaced while the machine runs
+//   has_missing_base         a base image of the running machine is missing or unreadable
 //   sent_bytes, paused_ns    totals for this process, and the guest's longest pause
 int replica_sender_run(json_t *request, struct error *err);
