@@ -187,6 +187,22 @@ void replica_driver_poll(struct agent_driver *driver, const struct agent_self *s
     driver->replica_port = port;
 }
 
+// Returns why the running machine can't restart from its own disks and what to do, or NULL.
+static const char *replica_driver_explain_damage(const json_t *report, bool is_updated)
+{
+    if (json_field_flag(report, "has_deleted_disk"))
+        return is_updated
+                   ? "one of its disk files was deleted or replaced. To recover the disk, pause "
+                     "the machine, wait a few seconds, kill it, and start it with --from-replica"
+                   : "one of its disk files was deleted or replaced. To save its data, run `ferry "
+                     "backup` while the machine is still running";
+    if (json_field_flag(report, "has_missing_base"))
+        return is_updated ? MISSING_BASE_REASON ". If you can't restore the file, stop the machine "
+                                                "and start it with --from-replica"
+                          : MISSING_BASE_REASON;
+    return NULL;
+}
+
 // ---- reports ----
 
 void replica_driver_report(struct agent_driver *driver, struct agent_slot *slot)
@@ -206,18 +222,11 @@ void replica_driver_report(struct agent_driver *driver, struct agent_slot *slot)
     const uint64_t now = clock_boottime_ns(), failing_ns = json_field_number(report, "failing_ns");
     progress->confirmed_ns = json_field_number(report, "confirmed_ns");
     char *reason = slot->report.reason;
-    const bool is_deleted = json_field_flag(report, "has_deleted_disk"),
-               is_updated = entry->owner.replica.state == REPLICA_CURRENT && !failing_ns;
-    if ((is_deleted || (is_updated && json_field_flag(report, "has_missing_base"))) &&
-        slot->report.view.process == LOCAL_LIVE &&
+    const char *damage = replica_driver_explain_damage(
+        report, entry->owner.replica.state == REPLICA_CURRENT && !failing_ns);
+    if (damage && slot->report.view.process == LOCAL_LIVE &&
         (!reason[0] || strstr(reason, MISSING_FILE_REASON))) {
-        snprintf(
-            reason, sizeof(slot->report.reason), "%s%s",
-            is_deleted ? "one of its disk files was deleted or replaced. To "
-                       : "one of its base images is missing or unreadable. Put it back, or to ",
-            is_updated ? "recover the disk, pause the machine, wait a few seconds, kill it, and "
-                         "start it with --from-replica"
-                       : "save its data, run `ferry backup` while the machine is still running");
+        snprintf(reason, sizeof(slot->report.reason), "%s", damage);
         slot->report.is_blocked = true;
     }
     // Brief failures are normal, for example until the other host has seen the same records.

@@ -514,8 +514,8 @@ int path_policy_check_reach(const struct machine_record *record, struct error *e
     return r == -ENOMEM ? error_set(err, ENOMEM, "out of memory") : r;
 }
 
-// Adds a rule for a former base, unless an operator couldn't read it on this host. A client host
-// may have written the name, and whoever once approved the file may have reused it since.
+// Adds a rule for a former base if an operator could read it on this host. It gets no higher trust
+// level, because a client host can write the list, and the path may now hold a different file.
 static int path_policy_resolve_base(const json_t *facts, const char *name, json_t **rules)
 {
     char rule[KEY_SIZE] = PATH_RULES_BASE, in_pool[KEY_SIZE];

@@ -13,11 +13,10 @@
 
 enum { BLOCK = BLOCK_READER_BLOCK, PIECE = BLOCK_READER_PIECE };
 
-int block_reader_add(struct block_reader *reader, int fd, int map_fd, const char *name,
-                     struct error *err)
+// `end` is the file's size, or -1 with errno set.
+static int block_reader_add_sized(struct block_reader *reader, int fd, off_t end, int map_fd,
+                                  const char *name, struct error *err)
 {
-    const bool is_lost_base = fd < 0 && map_fd >= 0 && block_reader_is_complete(reader);
-    off_t end = is_lost_base ? (off_t)reader->layers[0].size : lseek(fd, 0, SEEK_END);
     int r = end < 0 ? -errno : array_reserve(reader->layers, reader->count, reader->capacity);
     if (r) {
         close(fd);
@@ -35,11 +34,18 @@ int block_reader_add(struct block_reader *reader, int fd, int map_fd, const char
     return r;
 }
 
+int block_reader_add(struct block_reader *reader, int fd, int map_fd, const char *name,
+                     struct error *err)
+{
+    return block_reader_add_sized(reader, fd, lseek(fd, 0, SEEK_END), map_fd, name, err);
+}
+
 int block_reader_add_base(struct block_reader *reader, int fd, int map_fd, const char *name,
                           struct error *err)
 {
     reader->layers[0].size = overlay_disk_size(reader->layers[0].size);
-    int r = block_reader_add(reader, fd, map_fd, name, err);
+    const off_t end = fd < 0 ? (off_t)reader->layers[0].size : lseek(fd, 0, SEEK_END);
+    int r = block_reader_add_sized(reader, fd, end, map_fd, name, err);
     if (r)
         return r;
     struct block_layer base = reader->layers[reader->count - 1];

@@ -100,16 +100,20 @@ static int backup_source_open_rest(const struct disk_config *disk, struct block_
     return *base < 0 ? *base : 0;
 }
 
-// Retries a disk that failed to open with `err`, and clears the error if only its base is missing
-// or unreadable. The guest's writes go to the overlay, so a replica can still receive them. A
-// modified base remains an error, because it may have corrupted those writes.
+// Retries a disk that failed to open with `err`, and clears the error if its base is missing or
+// unreadable. The guest's writes go to the overlay, so a replica can still receive them. A modified
+// base remains an error, because it may have corrupted those writes.
 static int backup_source_open_without_base(struct source_disk *disk, struct error *err)
 {
+    const int r = -err->code;
+    if (r != -ENOENT && r != -EIO)
+        return r;
     backup_source_open_rest(disk->config, &disk->files, &disk->base_error);
-    const int base = disk->files.fds[BLOCK_IN_BASE];
-    if (base == -ENOENT || base == -EIO)
-        *err = (struct error){0};
-    return -err->code;
+    if (disk->files.fds[BLOCK_IN_BASE] != r)
+        return r;
+    *err = (struct error){0};
+    const int image = disk->files.fds[BLOCK_IN_IMAGE];
+    return disk->is_live ? 0 : block_image_claim(image, disk->config->path, true, err);
 }
 
 static int backup_source_open_disk(struct source_disk *disk, struct control_client *client,
@@ -140,7 +144,7 @@ static int backup_source_open_disk(struct source_disk *disk, struct control_clie
         r = backup_source_open_rest(disk->config, &disk->files, err);
     else if (disk->files.fds[BLOCK_IN_IMAGE] < 0)
         r = machine_files_open_disk(&config, !disk->is_live, &disk->files, err);
-    if (r && is_for_replica && disk->is_live)
+    if (r && is_for_replica)
         r = backup_source_open_without_base(disk, err);
     if (r)
         return r;
@@ -338,6 +342,21 @@ static uint64_t backup_source_next_blocks(struct source_disk *disk, uint64_t *of
     return 0;
 }
 
+// Like backup_source_next_blocks(), but skips the blocks of a missing base. A discard or a failed
+// write marks those as changed, although the replica still has their contents.
+static uint64_t backup_source_next_readable(struct source_disk *disk, uint64_t *offset)
+{
+    uint64_t length;
+    bool is_in_overlay;
+    for (; (length = backup_source_next_blocks(disk, offset)) && disk->base_error.code;
+         *offset += length) {
+        length = block_map_run(&disk->reader.layers->map, *offset, length, &is_in_overlay);
+        if (is_in_overlay)
+            break;
+    }
+    return length;
+}
+
 // Finds the next planned range from *offset on that is either all holes, or up to one blob with
 // data. Returns its length, or 0 at the end.
 static uint64_t backup_source_next(const struct backup_source *source, struct source_disk *disk,
@@ -345,7 +364,7 @@ static uint64_t backup_source_next(const struct backup_source *source, struct so
 {
     const uint64_t size = disk->reader.size;
     if (!disk->is_whole && source->is_for_replica) {
-        const uint64_t length = backup_source_next_blocks(disk, offset);
+        const uint64_t length = backup_source_next_readable(disk, offset);
         uint64_t data = *offset;
         *is_hole = length && !block_reader_find_data(&disk->reader, &data, *offset + length);
         return length;
@@ -394,8 +413,6 @@ static int backup_source_read_range(struct backup_reading *b, unsigned index, ui
     int r = block_reader_read(&disk->reader, b->blob, length, offset);
     if (flags >= 0)
         fcntl(image, F_SETFL, flags);
-    if (r == -EBADF && disk->base_error.code)
-        return error_set(err, disk->base_error.code, "%s", disk->base_error.message);
     return r ? error_set_errno(err, -r, "cannot read disk '%s'", disk->config->path) : 0;
 }
 

@@ -48,7 +48,7 @@ struct backup_source_disk {
 
 struct backup_source {
     // If set, put() receives changes in runs of 4 KiB blocks instead of whole blobs, the thread
-    // keeps its priority, and the bases of a running machine's overlays may be missing.
+    // keeps its priority, and the bases of overlays may be missing.
     bool is_for_replica;
     struct backup_source_disk disks[MACHINE_DISKS_LIMIT]; // as in the configuration
     uint64_t read_bytes, planned_bytes; // for progress, without holes; the plan grows in each round

@@ -197,20 +197,20 @@ static int source_find_base(const struct snapshot_source *source, const struct d
         overlay->base_fd = block_overlay_open_base(then->path, then->base, header, &config, reason);
     }
     // In a cluster, anyone who can write to the pool can forge then->base, so only try the bases
-    // from the machine's record.
-    const char *key;
-    json_t *length;
-    json_object_foreach (source->home.config ? source->home.config->path_rules : NULL, key,
-                         length) {
+    // from the machine's record. The one with the same name explains a failure best.
+    json_t *rules = source->home.config ? source->home.config->path_rules : NULL, *length;
+    const char *key, *name = basename(then->base ?: "");
+    json_object_foreach (rules, key, length) {
         const char *base = path_rules_base_of(key);
-        if (overlay->base_fd >= 0 || !base ||
-            strcmp(basename(base), basename(then->base ?: "")) != 0)
+        if (overlay->base_fd >= 0 || !base)
             continue;
         if (path_confine(base, (size_t)json_integer_value(length)))
             return error_set(err, ENOMEM, "out of memory");
         overlay->base = base;
         overlay->is_detached = true;
-        overlay->base_fd = block_overlay_open_base(then->path, base, header, &config, reason);
+        overlay->base_fd = block_overlay_open_base(
+            then->path, base, header, &config,
+            strcmp(basename(base), name) == 0 ? reason : &(struct error){0});
     }
     return overlay->base_fd < 0 ? error_set(err, why.code, "%s", why.message) : 0;
 }

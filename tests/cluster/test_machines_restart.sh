@@ -53,10 +53,10 @@ verifies_with_base() {
     jq --arg base "$1" '.description.disks[1].base = $base' "$record" >"$work/record" && cp "$work/record" "$record" &&
         on 1 snapshot verify loose
 }
-check "the snapshot finds a base whose pool has moved" verifies_with_base /moved/flat.base
+check "the snapshot finds a base that has a new path" verifies_with_base /old/name.base
 cp "$work/base" "$work/near1/same"
-says "but a forged record can't name another file" 1 "*no longer attached*" verifies_with_base "$work/near1/same"
-mv "$work/near1/flat.base" "$work/flat.base"
+mv "$work/near1/flat.base" "$work/flat.base" && mv "$work/pool/far.base" "$work/far.base"
+says "but a forged record can't name another file" 1 "*loose.img*no longer attached*" verifies_with_base "$work/near1/same"
 says "even one with the same name" 1 "*near1/flat.base*No such file*" verifies_with_base "$work/flat.base"
 ln "$work/flat.base" "$work/near1/flat.base"
 says "or through a hard link" 1 "*not permitted*" verifies_with_base "$work/near1/flat.base"

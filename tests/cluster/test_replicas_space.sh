@@ -38,6 +38,7 @@ invariant "with the same contents" eval 'quiet on 3 stop db && await replica_is 
 fail_drive() { # FS_IOC_SHUTDOWN
     mountpoint -q "$1" && python3 -c 'import fcntl, os, sys; fcntl.ioctl(os.open(sys.argv[1], 0), 0x8004587D, b"\2\0\0\0")' "$1"
 }
+has_passed() { [ "$(records_field thin wrote wrote)" -gt "$1" ]; }
 replica_matches_overlay() {
     python3 -c 'import sys
 base, overlay, replica = (open(path, "rb") for path in sys.argv[1:])
@@ -55,11 +56,13 @@ if $has_drive; then
     require "the drive with its base fails" fail_drive "$work/bases1"
     check "which the status reports" await status_warns "'thin'.*base images is missing or unreadable.*--from-replica" 3
     written=$(($(records_field thin wrote wrote) + 50))
-    require "the guest keeps writing" await eval '[ "$(records_field thin wrote wrote)" -gt $written ]'
+    require "the guest keeps writing" await has_passed $written
     check "and its replica receives the writes" eval 'quiet on 3 pause thin && await replica_matches_overlay'
+    says "so the replica can't be turned off" 1 "*only copy*--from-replica*" on 3 set thin --replica off
+    require "the guest writes more and shuts down" eval 'quiet on 3 resume thin && await has_passed $((written + 300)) &&
+        quiet on 3 stop thin && await replica_is thin exact h2'
     written=$(records_field thin wrote wrote)
-    quiet on 3 kill thin
-    invariant "without losing the base's blocks" replica_matches_overlay
+    invariant "its replica has both the overlay's blocks and the base's" replica_matches_overlay
     invariant "so the machine recovers with every write" eval 'quiet on 3 start thin --from-replica --yes && await found_records thin $written'
     quiet on 3 kill thin && quiet on 3 vm delete thin --wait --yes
 

@@ -455,7 +455,7 @@ START_TEST(a_log_is_not_replayed_to_a_linked_or_private_file_that_is_no_configur
     ck_assert(_i ? private_directory_mark("pool") : link(SECOND, "outside") == 0);
     json_array_remove(json_object_get(json_object_get(job, "description"), "disks"), 1);
     replicate_disks(1);
-    ck_assert_int_eq(recover(), _i ? -EPERM : -EMLINK);
+    ck_assert_int_eq(recover(), -EPERM);
     ck_assert(scene_reads(SECOND, "old!"));
 }
 END_TEST
@@ -767,7 +767,8 @@ static const struct {
     {"pool/vars", .work = promote},
 };
 
-START_TEST(no_file_is_written_through_a_hard_link)
+// `cp -al` makes such links, too.
+START_TEST(hard_links_are_only_rejected_where_others_can_plant_them)
 {
     const char *file = linked_files[_i].file;
     use_variables();
@@ -777,9 +778,10 @@ START_TEST(no_file_is_written_through_a_hard_link)
     put_variables(WEB);
     scene_put(file, "mine");
     ck_assert_int_eq(link(file, "outside"), 0);
+    ck_assert(chmod("pool", 0775) == 0 && chmod(DIRECTORY, 0707) == 0);
     ck_assert_int_eq(run_worker(linked_files[_i].work, FIRST_EPOCH), EMLINK);
     ck_assert(scene_reads("outside", "mine"));
-    ck_assert_int_eq(unlink("outside"), 0);
+    ck_assert(chmod("pool", 0755) == 0 && chmod(DIRECTORY, 0700) == 0);
     ck_assert_int_eq(run_worker(linked_files[_i].work, FIRST_EPOCH), 0);
 }
 END_TEST
@@ -1107,7 +1109,8 @@ int main(void)
     tcase_add_loop_test(
         tests, a_log_is_not_replayed_to_a_linked_or_private_file_that_is_no_configured_disk, 0, 2);
     tcase_add_loop_test(tests, planted_links_are_not_overwritten_as_side_files, 0, 2);
-    tcase_add_loop_test(tests, no_file_is_written_through_a_hard_link, 0, COUNT(linked_files));
+    tcase_add_loop_test(tests, hard_links_are_only_rejected_where_others_can_plant_them, 0,
+                        COUNT(linked_files));
     tcase_add_test(tests, a_new_update_drops_an_unfinished_one);
     tcase_add_test(tests, an_image_is_only_resized_when_the_log_is_replayed);
     tcase_add_test(tests, the_log_is_locked_against_other_workers);

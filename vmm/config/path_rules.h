@@ -8,7 +8,8 @@
 // - With a LENGTH of 0, a user of the hosts has named it elsewhere. Each host records its own
 //   stable links (base/files/path_links.h).
 //
-// The key "base PATH" allows snapshots to read a former base image, which they must confine.
+// The key "base PATH" lets snapshots read a former base image. The snapshot code confines that path
+// itself.
 #pragma once
 
 #include <jansson.h>

@@ -148,7 +148,9 @@ int disk_epoch_open(int image_fd, const char *path, bool create, struct error *e
     int fd = path_open(name, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0);
     if (fd >= 0 && disk_epoch_is_foreign_link(fd)) {
         close(fd);
-        return error_set(err, EMLINK, "'%s' is a hard link to an unrelated file. Delete it", name);
+        return error_set(err, EMLINK,
+                         "cannot use '%s': it has other hard links and isn't a valid epoch file",
+                         name);
     }
     if (fd >= 0)
         return fd;

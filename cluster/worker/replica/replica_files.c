@@ -274,9 +274,11 @@ static int replica_files_replay(const struct replica_files *replica, const json_
         const json_t *image = json_array_get(images, i);
         const char *path = json_field_text(image, "path");
         // A detached disk has no path rule, and a forged log could name one of ferry's own files.
-        const bool is_listed = machine_config_find_path(&replica->config, path);
-        fd = replica_files_fail(is_listed ? 0 : path_confine(path, pool_storage_length(path)), err)
-                 ?: replica_image_open_file(path, 0, err);
+        if (!machine_config_find_path(&replica->config, path) &&
+            path_confine(path, pool_storage_length(path)))
+            fd = error_set(err, ENOMEM, "out of memory");
+        else
+            fd = replica_image_open_file(path, 0, err);
         fds[json_field_number(image, "index") % MACHINE_DISKS_LIMIT] = fd;
     }
     const int r =
@@ -369,10 +371,13 @@ int replica_files_open(struct replica_files *replica, const json_t *job, struct 
         return -err->code;
     const int r = replica_files_make_directory(path);
     replica->directory = r ?: path_open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
-    replica->log = replica->directory < 0 ? replica_files_fail(replica->directory, err)
-                                          : replica_files_open_own(replica, "log", err);
-    if (replica->log < 0 || replica_files_fail(fsync(replica->directory) != 0 ? -errno : 0, err))
-        return -err->code;
+    if (replica->directory < 0)
+        return replica_files_fail(replica->directory, err);
+    replica->log = replica_files_open_own(replica, "log", err);
+    if (replica->log < 0)
+        return replica->log;
+    if (fsync(replica->directory) != 0)
+        return replica_files_fail(-errno, err);
     struct retry retry = retry_begin(LOCK_MS, 10);
     while (fcntl(replica->log, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK}) != 0)
         if (!retry_pause(&retry))

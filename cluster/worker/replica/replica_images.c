@@ -375,26 +375,28 @@ static int replica_image_take_over(struct replica_files *replica, const json_t *
     return r;
 }
 
+// Whether another user could have planted the file at `path`.
+static bool replica_image_is_exposed(const char *path)
+{
+    const char *name;
+    struct stat st;
+    auto_close int parent = path_open_parent(path, &name);
+    return fstat(parent, &st) != 0 || st.st_uid != geteuid() || st.st_mode & (S_IWGRP | S_IWOTH);
+}
+
 int replica_image_open_file(const char *path, int flags, struct error *err)
 {
-    struct stat named, opened;
-    const char *name = "";
+    struct stat st;
     const int fd = path_open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY | flags, 0600);
-    auto_close int parent = path_open_parent(path, &name);
-    const bool exists = fstatat(parent, name, &named, AT_SYMLINK_NOFOLLOW) == 0;
-    const bool is_linked = exists && S_ISREG(named.st_mode) && named.st_nlink > 1;
-    // Compare the files, because the link could have been removed right after the open.
-    if (exists && !is_linked && fstat(fd, &opened) == 0 && opened.st_dev == named.st_dev &&
-        opened.st_ino == named.st_ino)
+    if (fd < 0)
+        return error_set_errno(err, -fd, "cannot open '%s'", path);
+    if ((fstat(fd, &st) == 0 && st.st_nlink <= 1) || !replica_image_is_exposed(path))
         return fd;
-    cleanup_close(&fd);
-    if (is_linked)
-        return error_set(
-            err, EMLINK,
-            "'%s' has multiple hard links. Find the others with `find -samefile` and remove them",
-            path);
-    return fd < 0 ? error_set_errno(err, -fd, "cannot open '%s'", path)
-                  : error_set(err, ESTALE, "'%s' was replaced while it was being opened", path);
+    close(fd);
+    return error_set(err, EMLINK,
+                     "cannot use '%s': it has other hard links, and other users can write to its "
+                     "directory. Remove the extra links",
+                     path);
 }
 
 int replica_image_open(struct replica_files *replica, const json_t *image, struct error *err)

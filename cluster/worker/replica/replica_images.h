@@ -16,9 +16,9 @@ int replica_images_mark_copied(const struct replica_files *replica, struct error
 // a lossless failover, returns a new state that describes them. Otherwise, or if there are none,
 // returns NULL. Doesn't change any files.
 json_t *replica_images_find_old_copies(const struct replica_files *replica);
-// Opens a file that the replica overwrites, with additional open() `flags`. Rejects hard links,
-// which would let anyone who can write to the pool redirect the data to another file. Returns a
-// descriptor, or -errno with a message.
+// Opens a file that the replica overwrites, with additional open() `flags`. Rejects a hard link
+// that another user could have planted to redirect the data. Returns a descriptor, or -errno with a
+// message.
 int replica_image_open_file(const char *path, int flags, struct error *err);
 // Opens and locks the image for an entry of the update's "images", after making sure that the file
 // at its path belongs to the replica. Returns a descriptor, or -errno with a message.

@@ -10,6 +10,7 @@
 #include "base/json_fields.h"
 #include "cluster/api/methods.h"
 #include "cluster/api/streams/record_device.h"
+#include "cluster/records/whereabouts.h"
 #include "cluster/worker/cluster_machine.h"
 #include "host/pools/volumes.h"
 #include "programs/ferry/access/daemon_access.h"
@@ -317,6 +318,12 @@ static int vm_set_check_replica(struct vm_change *change, struct error *err)
     const char *current = json_field_text(json_object_get(change->machine, "replica"), "setting");
     if (r || !*current || strcmp(current, change->set->placement.replica) == 0)
         return r;
+    if (strstr(json_field_text(change->machine, "reason"), MISSING_BASE_REASON))
+        return error_set(
+            err, EBUSY,
+            "cannot change the replica of '%s': it may have the only copy of a missing base image. "
+            "Restore the file, or stop the machine and run: ferry start %s --from-replica",
+            change->name, change->name);
     return vm_refuse_deleted_disks(&change->set->common, change->name, err);
 }
 
