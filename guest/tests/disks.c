@@ -5,6 +5,7 @@
 //   do=list                                   prints the size and the checksum of each disk
 //   do=write disk=ID at=N count=N value=N     fills sectors with a 64-bit value, and flushes. The
 //                                             value 0 makes a hole. flush=0: no flush.
+//   do=discard disk=ID at=N count=N value=0   discards sectors
 //   do=churn disk=ID                          writes single sectors until the next command
 //   do=eject disk=ID                          ejects the disk, although the host hasn't asked
 //   do=hardware                               prints the vCPUs, the memory and each NIC
@@ -108,12 +109,13 @@ static uint64_t disk_checksum(struct disk *disk)
 
 static void disk_fill(struct disk *disk, uint64_t at, uint64_t count, uint64_t value)
 {
+    const bool is_discard = option_is("do", "discard");
     struct {
         uint64_t sector;
         uint32_t count, unmap;
-    } hole = {at, (uint32_t)count, 1};
+    } hole = {at, (uint32_t)count, !is_discard};
     if (!value) {
-        disk_do(disk, BLK_WRITE_ZEROES, 0, &hole, sizeof(hole));
+        disk_do(disk, is_discard ? BLK_DISCARD : BLK_WRITE_ZEROES, 0, &hole, sizeof(hole));
     } else if (count <= BUFFER_SECTORS) {
         for (uint64_t i = 0; i < count * BLK_SECTOR / 8; i++)
             buffer[i] = value;

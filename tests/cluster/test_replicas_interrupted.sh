@@ -113,6 +113,23 @@ says "a truncated disk can't be migrated" 1 "*truncated*" on 3 migrate log h2
 check "so its replica can still be started" eval 'quiet on 3 kill log && quiet on 3 start log --from-replica --yes && await found_records log 1'
 quiet on 3 stop log && quiet on 3 vm rm log --yes --wait 2>/dev/null
 
+# ---- a base that is renamed or modified while in use ----
+cp "$work/ssd1/base.img" "$work/ssd1/moving.img"
+require "a guest has an overlay" eval 'quiet on 1 vm create trim --wait --kernel "$guest" --append test=disks --memory 32M --replica h2 \
+    --disk ssd:trim.img,base=ssd:moving.img && await replica_is trim current h2 && await eval "on 3 vm logs trim | grep -q disks.ready"'
+guest_does() {
+    PYTHONPATH=$root/tests/lib python3 -c 'import disk_guest, sys; disk_guest.Guest(sys.argv[1]).ask(sys.argv[2])' \
+        "$work/run1/$(machine_field trim uuid 3)" "$*"
+}
+mv "$work/ssd1/moving.img" "$work/ssd1/moved.img"
+require "its base is renamed, and it discards and writes blocks" eval 'await status_warns "trim.*base images is missing" 3 &&
+    guest_does do=discard disk=disk0 at=0 count=2048 value=0 && guest_does do=write disk=disk0 at=8 count=8 value=7'
+check "the write is replicated" await cmp -i 4096 -n 4096 "$work/ssd1/trim.img" "$work/ssd2/trim.img"
+invariant "and the other blocks are intact" cmp -i 8192 "$work/ssd1/base.img" "$work/ssd2/trim.img"
+mv "$work/ssd1/moved.img" "$work/ssd1/moving.img" && echo other >>"$work/ssd1/moving.img"
+check "but a modified base stops replication" await status_warns "trim.*moving.img.*changed size" 3
+quiet on 3 kill trim && quiet on 3 set trim --replica off
+
 # ---- an overlay that a migration leaves behind ----
 require "a machine has an overlay" eval 'create_writer thin "" --replica h2 --disk ssd:thin.img,base=ssd:base.img,size=3M &&
     await replica_is thin current h2'

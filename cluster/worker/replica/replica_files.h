@@ -34,11 +34,12 @@ struct replica_files {
 int replica_files_open(struct replica_files *replica, const json_t *job, struct error *err);
 
 // Starts an update. The request is {images, files}. `images` has {index, source, base, size,
-// stored, is_deleted, uuid, branch} for each disk, where `source` and `base` are paths on the
-// holder and `stored` is the bytes of data for a first copy. `files` has {size, digest} for each
-// read-only file, or null if it was deleted. Takes over old copies of the disks, and sets aside any
-// file whose data exists nowhere else. Writes nothing if the replica is already set up. *reply
-// returns {state, missing}: the state, if any, and a bit for each `file` that has no contents yet.
+// stored, is_deleted, is_base_missing, uuid, branch} for each disk, where `source` and `base` are
+// paths on the holder and `stored` is the bytes of data for a first copy. `files` has {size,
+// digest} for each read-only file, or null if it was deleted. Takes over old copies of the disks,
+// and sets aside any file whose data exists nowhere else. Writes nothing if the replica is already
+// set up. *reply returns {state, missing}: the state, if any, and a bit for each `file` that has no
+// contents yet.
 int replica_files_begin(struct replica_files *replica, json_t *request, json_t **reply,
                         struct error *err);
 // Stores a REPLICA_DATA or REPLICA_ZERO frame.

@@ -267,6 +267,8 @@ int replica_image_protect(const struct replica_files *replica, const json_t *ima
     if (!found.is_own || found.evidence.copy != DISK_COPY_REPLICA ||
         label.is_only_copy == found.label.is_only_copy)
         return 0;
+    if (label.is_only_copy && json_field_flag(image, "is_base_missing")) // it's still the only copy
+        return 0;
     if (label.is_only_copy) // the machine now uses another file, which may have other contents
         return replica_image_move_aside(path, &found.evidence, err);
     label.is_only_copy = true;

@@ -290,10 +290,11 @@ static json_t *replica_sender_describe(struct replica_sender *s, struct error *e
         const uint64_t stored =
             replica_sender_find_point(s, disk) ? 0 : backup_source_count_data(&s->source, disk);
         json_array_append_new(
-            images, json_pack("{s:i, s:s, s:s*, s:I, s:I, s:b, s:s, s:I}", "index", (int)disk,
+            images, json_pack("{s:i, s:s, s:s*, s:I, s:I, s:b, s:b, s:s, s:I}", "index", (int)disk,
                               "source", config->path, "base", s->source.disks[disk].base, "size",
                               (json_int_t)s->source.disks[disk].size, "stored", (json_int_t)stored,
-                              "is_deleted", s->source.disks[disk].is_deleted, "uuid",
+                              "is_deleted", s->source.disks[disk].is_deleted, "is_base_missing",
+                              s->source.disks[disk].is_base_missing, "uuid",
                               uuid_format(&identity->uuid, uuid), "branch",
                               (json_int_t)disk_identity_state(identity)));
     }
