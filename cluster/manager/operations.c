@@ -127,7 +127,7 @@ static struct operation_status operations_check_power(const struct record_view *
         entry->owner.restore_has_booted)
         snprintf(status.text, sizeof(status.text),
                  "the guest booted from the restored disks because the snapshot doesn't include "
-                 "memory, or the machine's size, devices or read-only disks changed");
+                 "memory, or the machine's size, nesting, devices or read-only disks changed");
     return status;
 }
 

@@ -106,10 +106,12 @@ static int backup_source_open_rest(const struct disk_config *disk, struct block_
 static int backup_source_open_without_base(struct source_disk *disk, struct error *err)
 {
     const int r = -err->code;
-    if (r != -ENOENT && r != -EIO)
+    if (r != -ENOENT && r != -EIO && r != -ENOTCONN && r != -ESTALE)
         return r;
-    backup_source_open_rest(disk->config, &disk->files, &disk->base_error);
-    if (disk->files.fds[BLOCK_IN_BASE] != r)
+    backup_source_open_rest(disk->config, &disk->files, &(struct error){0});
+    if (disk->files.fds[BLOCK_IN_BASE] == r)
+        disk->base_error = *err;
+    if (!disk->base_error.code || r == -ESTALE)
         return r;
     *err = (struct error){0};
     const int image = disk->files.fds[BLOCK_IN_IMAGE];
@@ -205,7 +207,7 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
         source->disks[i].size = b->disks[i].reader.size;
         source->disks[i].image_fd = b->disks[i].files.fds[BLOCK_IN_IMAGE];
         source->disks[i].map_fd = b->disks[i].files.fds[BLOCK_IN_MAP];
-        source->disks[i].is_base_missing = !r && b->disks[i].base_error.code;
+        source->disks[i].is_base_missing = b->disks[i].base_error.code;
         if (source->disks[i].map_fd >= 0)
             source->disks[i].base = config->disks[i].base;
     }

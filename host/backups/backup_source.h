@@ -38,7 +38,7 @@ struct backup_source_disk {
     int map_fd;              // the same for an overlay's map; otherwise -1
     const char *base;        // NULL unless the image is an overlay that needs this file
     bool is_deleted;         // the running machine's image, map or base is no longer at any path
-    bool is_base_missing;    // `base` can't be opened, so only the overlay's blocks can be read
+    bool is_base_missing;    // `base` is gone, modified or unreadable. Only set for a replica
     // After backup_source_plan(): NULL if put() gets only the changes. Otherwise put() gets the
     // whole disk, and this is the reason, such as "the machine didn't stop cleanly".
     const char *why_everything;

@@ -12,7 +12,7 @@ struct source_disk {
     struct block_reader reader; // with descriptors of its own
     struct change_stamp stamp;  // when it was opened, unless it is live
     uint64_t backing;           // change_stamp_sum_backing()
-    struct error base_error;    // why an overlay is open without its base
+    struct error base_error;    // why a replica's source has no usable base
     bool is_live;               // the guest writes to it
     bool is_planned;
     // What the next round reads: everything, or the changes.

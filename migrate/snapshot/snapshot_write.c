@@ -94,7 +94,7 @@ static int snapshot_writer_describe(struct snapshot_writer *s, struct error *err
     d->cpuid = *machine_cpuid(s->machine);
     guest_memory_get_plugged(machine_memory(s->machine), &d->blocks);
     d->streams = 1;
-    for (unsigned i = 0; i < 2 && !s->disks.is_dump; i++) {
+    for (unsigned i = 0; i < 2 && s->fd >= 0 && !s->disks.is_dump; i++) {
         struct stat st;
         if (machine_image_fd(s->machine, i) >= 0 &&
             fstat(machine_image_fd(s->machine, i), &st) == 0)
@@ -124,10 +124,12 @@ static void snapshot_writer_freeze_on_main(void *opaque)
         s->code = snapshot_disks_set_points(&s->disks, &s->err);
     if (s->code == 0 && s->fd >= 0)
         s->code = machine_state_save(s->machine, &s->state, &s->err);
+    // Only saved memory depends on read-only disks, whose storage may hang.
     for (uint32_t i = 0; i < s->layout.disk_count && s->code == 0; i++)
-        s->code = machine_disk_fingerprint(s->machine, i, snapshot_writer_flushes(s, i),
-                                           &s->layout.disks[i].size, &s->layout.disks[i].changed_ns,
-                                           &s->err);
+        if (s->fd >= 0 || !machine_config(s->machine)->disks[i].read_only)
+            s->code = machine_disk_fingerprint(s->machine, i, snapshot_writer_flushes(s, i),
+                                               &s->layout.disks[i].size,
+                                               &s->layout.disks[i].changed_ns, &s->err);
 }
 
 static void snapshot_writer_unfreeze_on_main(void *opaque)

@@ -128,7 +128,8 @@ check "the write is replicated" await cmp -i 4096 -n 4096 "$work/ssd1/trim.img" 
 invariant "and the other blocks are intact" cmp -i 8192 "$work/ssd1/base.img" "$work/ssd2/trim.img"
 mv "$work/ssd1/moved.img" "$work/ssd1/moving.img" && echo other >>"$work/ssd1/moving.img"
 check "but a modified base stops replication" await status_warns "trim.*moving.img.*changed size" 3
-quiet on 3 kill trim && quiet on 3 set trim --replica off
+says "and the replica can't be turned off" 1 "*only copy*" on 3 set trim --replica off
+quiet on 3 kill trim && quiet on 3 vm rm trim --yes --wait --all-disks
 
 # ---- an overlay that a migration leaves behind ----
 require "a machine has an overlay" eval 'create_writer thin "" --replica h2 --disk ssd:thin.img,base=ssd:base.img,size=3M &&

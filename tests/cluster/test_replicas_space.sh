@@ -11,7 +11,7 @@ at_exit "umount -l $work/ssd1"
 truncate -s 128M "$work/drive"
 has_drive=false
 mkfs.ext4 -q "$work/drive" && mount -o loop "$work/drive" "$work/ssd2" && has_drive=true && at_exit "umount -l $work/ssd2"
-truncate -s 16M "$work/base-drive"
+truncate -s 32M "$work/base-drive"
 for i in 1 2; do mkdir "$work/bases$i" && echo "--host-pool bases=$work/bases$i,local" >>"$work/facts$i"; done
 if $has_drive; then
     mkfs.ext4 -q "$work/base-drive" && mount -o loop "$work/base-drive" "$work/bases1" && at_exit "umount -l $work/bases1"
@@ -50,11 +50,11 @@ while below := base.read(4096):
 if $has_drive; then
     # Only the padding is random, so the guest sees no records in these blocks.
     python3 -c 'import os; os.write(1, b"".join(bytes(16) + os.urandom(4072) + bytes(8) for _ in range(2560)))' >"$work/base.img"
-    cp "$work/base.img" "$work/bases1"
+    cp "$work/base.img" "$work/bases1" && head -c 1M /dev/urandom >"$work/bases1/cd.iso"
     require "a guest writes to an overlay" eval 'quiet on 1 vm create thin --wait --kernel "$guest" --append "test=records pause_us=20000" \
-        --memory 32M --disk ssd:thin.img,base=bases:base.img --disk ssd:10M --replica h2 && await replica_is thin current h2'
-    require "the drive with its base fails" fail_drive "$work/bases1"
-    check "which the status reports" await status_warns "'thin'.*base images is missing or unreadable.*--from-replica" 3
+        --memory 32M --disk ssd:thin.img,base=bases:base.img --disk ssd:10M --disk bases:cd.iso,ro --replica h2 && await replica_is thin current h2'
+    require "the drive with its base and its ISO fails" fail_drive "$work/bases1"
+    check "which the status reports" await status_warns "'thin'.*base images is missing, modified or unreadable.*--from-replica" 3
     written=$(($(records_field thin wrote wrote) + 50))
     require "the guest keeps writing" await has_passed $written
     check "and its replica receives the writes" eval 'quiet on 3 pause thin && await replica_matches_overlay'

@@ -36,7 +36,7 @@ int replica_files_open(struct replica_files *replica, const json_t *job, struct 
 // Starts an update. The request is {images, files}. `images` has {index, source, base, size,
 // stored, is_deleted, is_base_missing, uuid, branch} for each disk, where `source` and `base` are
 // paths on the holder and `stored` is the bytes of data for a first copy. `files` has {size,
-// digest} for each read-only file, or null if it was deleted. Takes over old copies of the disks,
+// digest} for each read-only file, or null if it is lost. Takes over old copies of the disks,
 // and sets aside any file whose data exists nowhere else. Writes nothing if the replica is already
 // set up. *reply returns {state, missing}: the state, if any, and a bit for each `file` that has no
 // contents yet.

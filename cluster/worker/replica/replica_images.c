@@ -461,7 +461,8 @@ int replica_image_open_read_only(const struct replica_files *replica, const char
     if (json_is_null(wanted) && existing >= 0 && replica->state) // an earlier update checked it
         return -ENOENT;
     if (json_is_null(wanted))
-        return error_set(err, EIO, "'%s' is missing on the machine's host. Put it back",
+        return error_set(err, EIO,
+                         "'%s' is missing or unreadable on the machine's host. Put it back",
                          basename(path));
     if (existing >= 0 &&
         (uint64_t)lseek(existing, 0, SEEK_END) == json_field_number(wanted, "size")) {

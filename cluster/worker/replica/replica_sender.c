@@ -299,16 +299,19 @@ static json_t *replica_sender_describe(struct replica_sender *s, struct error *e
                               (json_int_t)disk_identity_state(identity)));
     }
     json_array_foreach (json_object_get(s->job.request, "files"), i, path) {
-        // The replica may have its copy already, so a deleted ISO doesn't stop the updates.
-        if (access(json_string_value(path), F_OK) != 0 && errno == ENOENT) {
+        struct error why = {0};
+        auto_close int fd = replica_sender_open_file(json_string_value(path), &why);
+        const int64_t digest =
+            fd < 0 ? fd : replica_image_identify(fd, json_string_value(path), &why);
+        // The replica may have its copy already, so a lost ISO doesn't stop the updates.
+        if (digest == -ENOENT || digest == -EIO) {
             json_array_append_new(files, json_null());
             continue;
         }
-        auto_close int fd = replica_sender_open_file(json_string_value(path), err);
-        const int64_t digest =
-            fd < 0 ? fd : replica_image_identify(fd, json_string_value(path), err);
-        if (digest < 0)
+        if (digest < 0) {
+            *err = why;
             return NULL;
+        }
         json_array_append_new(files,
                               json_pack("{s:I, s:I}", "size", (json_int_t)lseek(fd, 0, SEEK_END),
                                         "digest", (json_int_t)digest));

@@ -321,7 +321,7 @@ static int vm_set_check_replica(struct vm_change *change, struct error *err)
     if (strstr(json_field_text(change->machine, "reason"), MISSING_BASE_REASON))
         return error_set(
             err, EBUSY,
-            "cannot change the replica of '%s': it may have the only copy of a missing base image. "
+            "cannot change the replica of '%s': it may have the only copy of a lost base image. "
             "Restore the file, or stop the machine and run: ferry start %s --from-replica",
             change->name, change->name);
     return vm_refuse_deleted_disks(&change->set->common, change->name, err);
