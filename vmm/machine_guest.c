@@ -2,6 +2,7 @@
 
 #include <stdlib.h>
 
+#include "devices/pvpanic.h"
 #include "devices/virtio/virtio_serial.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_lease.h"
@@ -45,11 +46,13 @@ static char *machine_guest_stats(void *opaque)
 }
 
 // A frozen machine may already run on another host. The hub then asks again, or passes the request
-// on.
+// on. A machine that a panic has paused outlasts its command, so that it can be dumped.
 static void machine_guest_kill(void *opaque)
 {
     struct machine *m = opaque;
-    if (!m->frozen && !machine_is_managed(m))
+    const bool is_kept = m->config.on_panic == ON_PANIC_PAUSE && m->state == MACHINE_PAUSED &&
+                         m->panic & PVPANIC_PANICKED;
+    if (!m->frozen && !is_kept && !machine_is_managed(m))
         machine_finish(m);
 }
 

@@ -187,22 +187,6 @@ void replica_driver_poll(struct agent_driver *driver, const struct agent_self *s
     driver->replica_port = port;
 }
 
-// Returns why the running machine can't restart from its own disks and what to do, or NULL.
-static const char *replica_driver_explain_damage(const json_t *report, bool is_updated)
-{
-    if (json_field_flag(report, "has_deleted_disk"))
-        return is_updated
-                   ? "one of its disk files was deleted or replaced. To recover the disk, pause "
-                     "the machine, wait a few seconds, kill it, and start it with --from-replica"
-                   : "one of its disk files was deleted or replaced. To save its data, run `ferry "
-                     "backup` while the machine is still running";
-    if (json_field_flag(report, "has_missing_base"))
-        return is_updated ? MISSING_BASE_REASON ". If you can't restore the file, stop the machine "
-                                                "and start it with --from-replica"
-                          : MISSING_BASE_REASON;
-    return NULL;
-}
-
 // ---- reports ----
 
 void replica_driver_report(struct agent_driver *driver, struct agent_slot *slot)
@@ -222,11 +206,14 @@ void replica_driver_report(struct agent_driver *driver, struct agent_slot *slot)
     const uint64_t now = clock_boottime_ns(), failing_ns = json_field_number(report, "failing_ns");
     progress->confirmed_ns = json_field_number(report, "confirmed_ns");
     char *reason = slot->report.reason;
-    const char *damage = replica_driver_explain_damage(
-        report, entry->owner.replica.state == REPLICA_CURRENT && !failing_ns);
-    if (damage && slot->report.view.process == LOCAL_LIVE &&
+    if (json_field_flag(report, "has_deleted_disk") && slot->report.view.process == LOCAL_LIVE &&
         (!reason[0] || strstr(reason, MISSING_FILE_REASON))) {
-        snprintf(reason, sizeof(slot->report.reason), "%s", damage);
+        snprintf(reason, sizeof(slot->report.reason),
+                 "one of its disk files was deleted or replaced. %s",
+                 entry->owner.replica.state == REPLICA_CURRENT && !failing_ns
+                     ? "To recover the disk, pause the machine, wait a few seconds, kill it, and "
+                       "start it with --from-replica"
+                     : "To save its data, run `ferry backup` while the machine is still running");
         slot->report.is_blocked = true;
     }
     // Brief failures are normal, for example until the other host has seen the same records.

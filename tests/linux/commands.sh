@@ -60,4 +60,7 @@ says "an out-of-memory kill is named" 137 "*(out-of-memory):*| Out of memory: Ki
 says "a panic has its own status" 123 "*kernel panic: sysrq*" ferry exec --timeout 2m web sh -c 'echo c >/proc/sysrq-trigger'
 wait $client
 check "also for ferry run" [ $? = 123 ]
+says "which keeps the machine with --on-panic pause" 123 "*'held' was left paused*" once --name held --on-panic pause -- \
+    sh -c 'modprobe pvpanic-mmio; echo c >/proc/sysrq-trigger'
+check "so that it can be dumped" ferry dump held "$work/core"
 finish

@@ -318,8 +318,8 @@ static int cpuid_check_model(const struct cpuid_table *supported,
     cpuid_vendor(supported, host.vendor);
     if (cpuid_has(&guest.features, CPU_FEATURE_NESTED) && !cpuid_nesting(supported))
         return error_set(err, ENOTSUP,
-                         "KVM on this host doesn't allow nested virtualization. To learn how to "
-                         "enable it, run: ferry doctor");
+                         "the host's KVM doesn't allow nested virtualization. To learn how to "
+                         "enable it, run `ferry doctor` on that host");
     switch (cpu_profile_compare(&guest, &host)) {
     case CPU_OTHER_VENDOR:
         return error_set(err, ENOTSUP,

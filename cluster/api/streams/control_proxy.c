@@ -169,6 +169,8 @@ static int send_snapshot(struct control_proxy *proxy, json_t *request, struct er
                     : control_client_call(proxy->machine, "snapshot",
                                           json_pack("{s:{s:i}}", "file", "fd", 0), &fd, 1, -1,
                                           &result, err);
+    if (r && !is_own && strstr(err->message, strerror(ENOSPC)))
+        return error_append(err, "Free up space in '%s' on the machine's host", directory);
     if (!r) {
         control_proxy_answer(request, result, NULL, NULL);
         proxy->over = !is_own; // the caller also notices if the file is incomplete
@@ -244,9 +246,9 @@ static const struct api_method_entry *control_proxy_find_method(const struct con
 
 static const char *error_code(const struct error *err)
 {
-    return err->answer                                 ? err->answer
-           : err->code == EPERM || err->code == EACCES ? "not-allowed"
-                                                       : "failed";
+    return err->answer                                                        ? err->answer
+           : err->code == EPERM || err->code == EACCES || err->code == EMLINK ? "not-allowed"
+                                                                              : "failed";
 }
 
 // ---- the audit ----

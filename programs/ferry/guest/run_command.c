@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/json_fields.h"
 #include "base/text/message.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_scope.h"
@@ -103,12 +104,12 @@ static bool run_flush_disks(struct guest_client *client)
     return false;
 }
 
-// Whether the machine stays paused after its end, because it has the only copy of a deleted disk.
-static bool run_machine_keeps_disk(const struct runtime_dir *dir, const char *name)
+// Whether the machine's summary has this flag.
+static bool run_machine_reports(const struct runtime_dir *dir, const char *name, const char *flag)
 {
     json_auto_t *summary = NULL;
     return machine_client_call(dir, name, "query", &summary, &(struct error){0}) == 0 &&
-           json_object_get(summary, "guest_has_ended");
+           json_field_flag(summary, flag);
 }
 
 // `client` may be NULL. `process` is a pidfd of the machine, or -1: after a restart, the name
@@ -121,7 +122,7 @@ static void run_end_machine(struct guest_client *client, int process, const stru
     bool has_stopped = false;
     for (unsigned i = 0; client && !has_stopped && i < END_MS / END_CHECK_MS; i++) {
         has_stopped = guest_client_kill_machine(client, has_succeeded, END_CHECK_MS);
-        if (!has_stopped && run_machine_keeps_disk(dir, name)) {
+        if (!has_stopped && run_machine_reports(dir, name, "guest_has_ended")) {
             fprintf(stderr,
                     "warning: '%s' was left paused because it holds the only copy of a deleted "
                     "disk. Use `ferry stop` to save the disk or `ferry kill` to discard it\n",
@@ -391,10 +392,18 @@ int run_command_finish(struct run_command *command, struct boot_cache *cache,
         status = run_in_guest(client, command, &record, cache, &dir, config);
     else
         status = run_take_over(client, command, &record, &dir, config);
+    const bool is_kept = status && config->on_panic == ON_PANIC_PAUSE &&
+                         run_machine_reports(&dir, config->name, "guest_panicked");
+    if (is_kept)
+        fprintf(stderr,
+                "note: '%s' was left paused. Use `ferry dump` to save its memory, and `ferry kill` "
+                "to stop it\n",
+                config->name);
     // The user sees this failure, so no restart policy should start the machine again.
-    if (command->is_saved && command->ready >= 0 && recorded_process_outlasts(process, 0))
+    if (!is_kept && command->is_saved && command->ready >= 0 &&
+        recorded_process_outlasts(process, 0))
         machine_client_call(&dir, config->name, "kill", NULL, &err);
-    const bool owns_machine = !command->takes_over || options->resumed;
+    const bool owns_machine = !is_kept && (!command->takes_over || options->resumed);
     if (owns_machine && !(options->moves && run_hand_over(client, command, &record)))
         run_end_machine(client, process, &dir, config, !status || command->has_succeeded);
     rmdir(command->files.results); // succeeds only if there are no results on this host

@@ -296,6 +296,8 @@ static bool start_phases_is_paused(const struct view *v)
 
 static int start_phases_check_stuck(struct view *v, struct error *err)
 {
+    if (v->phases.panicked && start_phases_is_paused(v))
+        return start_phases_fail(v, EOWNERDEAD, "is paused because its kernel panicked", err);
     // A paused guest can't print.
     if (clock_monotonic_ns() - v->heard > SILENCE_LIMIT_S / 2 * NSEC_PER_SEC &&
         start_phases_is_paused(v))
