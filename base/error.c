@@ -9,6 +9,8 @@
 
 // ELOOP nearly always comes from O_NOFOLLOW or base/files/confined_path.h, and not from a loop.
 #define REFUSED_LINK "the path contains a symbolic link. Use the real path instead"
+// EMLINK also comes from confined_path.h, because ferry never reaches a file system's link limit.
+#define REFUSED_HARD_LINK "the file has other hard links. Remove the extra links"
 
 // `reason` follows after a colon, unless it is NULL.
 static void error_format(struct error *err, const char *reason, const char *format, va_list args)
@@ -60,8 +62,10 @@ int error_set_errno(struct error *err, int code, const char *format, ...)
         va_start(args, format);
         char reason[128];
         format_into(err, code,
-                    code == ELOOP ? REFUSED_LINK : strerror_r(code, reason, sizeof(reason)), format,
-                    args);
+                    code == ELOOP    ? REFUSED_LINK
+                    : code == EMLINK ? REFUSED_HARD_LINK
+                                     : strerror_r(code, reason, sizeof(reason)),
+                    format, args);
         va_end(args);
     }
     return -code;

@@ -169,7 +169,7 @@ static int path_open_confined(const char *path, int flags, mode_t mode)
     if (fd < 0 || (fstat(fd, &st) == 0 && (!S_ISREG(st.st_mode) || st.st_nlink <= 1)))
         return fd;
     close(fd);
-    return -EPERM;
+    return -EMLINK;
 }
 
 // ---- files ----
@@ -283,6 +283,13 @@ int path_link_unnamed(int fd, const char *path)
         return parent;
     snprintf(from, sizeof(from), "/proc/self/fd/%d", fd);
     return linkat(AT_FDCWD, from, parent, name, AT_SYMLINK_FOLLOW) != 0 ? -errno : 0;
+}
+
+bool directory_may_have_links(int directory)
+{
+    struct stat st;
+    return fstat(directory, &st) == 0 && st.st_uid == geteuid() &&
+           !(st.st_mode & (S_IWGRP | S_IWOTH));
 }
 
 bool private_directory_mark_at(int directory)

@@ -28,13 +28,16 @@ int path_rename(const char *from, const char *to);
 int path_move(const char *from, const char *to);
 // Gives a file that was opened with O_TMPFILE a name. Returns 0, -EEXIST or another -errno.
 int path_link_unnamed(int fd, const char *path);
+// Whether hard links in an open directory can be trusted, because no other user can write to it.
+// Elsewhere, another user could plant a link to a file that only ferry's user may access.
+bool directory_may_have_links(int directory);
 
 // ---- files that an operator or a tenant of a cluster has named ----
 
 // Confines the paths that start with `prefix`, for the rest of this process. The prefix is
 // DIRECTORY/FILE, and FILE has no "..". The functions above then follow no link at all below the
-// directory. They fail with -EPERM if a file lies below a private directory, or has several hard
-// links, so that it may belong elsewhere. Returns 0 or -ENOMEM.
+// directory. They fail with -EPERM if a file lies below a private directory, and with -EMLINK if it
+// has several hard links, because another link may be outside the directory. Returns 0 or -ENOMEM.
 int path_confine(const char *prefix, size_t directory_length);
 // Whether a path names the mark of private directories. Whoever makes such a file would take the
 // whole directory from all others.

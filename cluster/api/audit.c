@@ -157,7 +157,8 @@ void api_audit_end(struct api_call *call, int r)
     if (!r && call->audit_written && !call->method->several_steps)
         return;
     if (r)
-        set_result(call, err.code == EPERM ? "refused" : "failed", err.message);
+        set_result(call, err.code == EPERM || err.code == EMLINK ? "refused" : "failed",
+                   err.message);
     else
         set_result(call, "done", "");
     bool changes = !r || call->audit_written;

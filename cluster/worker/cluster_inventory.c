@@ -680,7 +680,7 @@ static int survey_remove(const struct survey *survey, json_t **result, struct er
     const bool deletes = f.facts.made_by_ferry;
     f.facts.is_requested = f.facts.made_by_ferry = true;
     r = deletes ? finding_delete(&f, err) : disk_files_check_deletion(f.file, &f.facts, err);
-    if (r == -EPERM && !deletes) // a confined path doesn't open a file with several hard links
+    if (r == -EMLINK && !deletes) // a confined path doesn't open a file with several hard links
         r = 0;
     if (!r && !deletes) // keep a user's file, and remove only its epoch file
         r = disk_files_delete_side_file(f.file, ".epoch", err);

@@ -106,7 +106,7 @@ static int backup_source_open_rest(const struct disk_config *disk, struct block_
 static int backup_source_open_without_base(struct source_disk *disk, struct error *err)
 {
     const int r = -err->code;
-    if (r != -ENOENT && r != -EIO && r != -ENOTCONN && r != -ESTALE)
+    if (!backup_source_is_gone(r) && r != -ESTALE)
         return r;
     backup_source_open_rest(disk->config, &disk->files, &(struct error){0});
     if (disk->files.fds[BLOCK_IN_BASE] == r)

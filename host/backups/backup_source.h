@@ -71,6 +71,11 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
 // as "disk1", if `path` no longer leads to that file. Returns a descriptor, or -1 if the path will
 // do or the process doesn't give the file. `client` may be NULL.
 int backup_source_borrow_file(struct control_client *client, const char *what, const char *path);
+// Whether this -errno means that a file or its storage is gone.
+static inline bool backup_source_is_gone(int64_t result)
+{
+    return result == -ENOENT || result == -EIO || result == -ENOTCONN;
+}
 // Returns how many bytes of an open disk, including its base, may be data, or 0 if the base is
 // missing.
 uint64_t backup_source_count_data(struct backup_source *source, unsigned disk);

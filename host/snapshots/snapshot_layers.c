@@ -10,6 +10,7 @@
 
 #include "base/bytes.h"
 #include "base/cleanup.h"
+#include "base/files/confined_path.h"
 #include "base/files/file_range.h"
 #include "devices/block/block_overlay.h"
 #include "host/images/sparse.h"
@@ -22,14 +23,6 @@ char *snapshot_layers_name(unsigned number, const char *suffix, char out[SNAPSHO
 {
     snprintf(out, SNAPSHOT_FILE_NAME_SIZE, "%u%s", number, suffix);
     return out;
-}
-
-// Hard links are only accepted in a directory that no other user can write to. Elsewhere, another
-// user could plant a link to a file that only ferry's user may read.
-static bool layers_may_have_links(int dir)
-{
-    struct stat st;
-    return fstat(dir, &st) == 0 && st.st_uid == geteuid() && !(st.st_mode & (S_IWGRP | S_IWOTH));
 }
 
 // Replaces the file `name`, which is open as `linked`, by a copy. So its other hard links, such as
@@ -61,7 +54,7 @@ static int layers_open(int dir, unsigned number, const char *suffix, int flags)
         return -errno;
     // Only accept regular files: a guest with access to the pool may have created a device node.
     const bool is_allowed = fstat(fd, &st) == 0 && S_ISREG(st.st_mode) &&
-                            (st.st_nlink <= 1 || layers_may_have_links(dir));
+                            (st.st_nlink <= 1 || directory_may_have_links(dir));
     if (is_allowed && (st.st_nlink <= 1 || (flags & O_ACCMODE) == O_RDONLY))
         return fd;
     int copy = is_allowed ? layers_unshare(dir, name, fd) : -EPERM;

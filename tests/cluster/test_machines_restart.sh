@@ -59,7 +59,7 @@ mv "$work/near1/flat.base" "$work/flat.base" && mv "$work/pool/far.base" "$work/
 says "but a forged record can't name another file" 1 "*loose.img*no longer attached*" verifies_with_base "$work/near1/same"
 says "even one with the same name" 1 "*near1/flat.base*No such file*" verifies_with_base "$work/flat.base"
 ln "$work/flat.base" "$work/near1/flat.base"
-says "or through a hard link" 1 "*not permitted*" verifies_with_base "$work/near1/flat.base"
+says "or through a hard link" 1 "*other hard links*" verifies_with_base "$work/near1/flat.base"
 rm "$work/flat.base"
 delete loose
 

@@ -158,7 +158,7 @@ require "another replicated machine runs" create_writer cold "" --replica h2
 on 1 cluster client-certificate otto --out "$work/otto" >/dev/null
 echo secret >"$work/secret" && ln "$work/secret" "$work/ssd1/linked"
 quiet hub env FERRY_CLUSTER="$work/otto" "$ferry" set cold --initrd ssd:linked 2>/dev/null
-check "a pending file that an operator may not read stops the replication" await eval 'on 1 cluster status | grep "linked.*not permitted"'
+check "a pending file that an operator may not read stops the replication" await eval 'on 1 cluster status | grep "linked.*other hard links"'
 invariant "and isn't copied" test ! -e "$work/ssd2/linked"
 rm "$work/secret"
 require "the replica recovers once the file has no other name" await replica_is cold current h2

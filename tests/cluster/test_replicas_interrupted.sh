@@ -127,7 +127,8 @@ require "its base is renamed, and it discards and writes blocks" eval 'await sta
 check "the write is replicated" await cmp -i 4096 -n 4096 "$work/ssd1/trim.img" "$work/ssd2/trim.img"
 invariant "and the other blocks are intact" cmp -i 8192 "$work/ssd1/base.img" "$work/ssd2/trim.img"
 mv "$work/ssd1/moved.img" "$work/ssd1/moving.img" && echo other >>"$work/ssd1/moving.img"
-check "but a modified base stops replication" await status_warns "trim.*moving.img.*changed size" 3
+check "but a modified base stops replication" await replica_is trim behind h2
+check "and the status names it" status_warns "trim.*modified.*'moving.img'" 3
 says "and the replica can't be turned off" 1 "*only copy*" on 3 set trim --replica off
 quiet on 3 kill trim && quiet on 3 vm rm trim --yes --wait --all-disks
 

@@ -75,7 +75,7 @@ static const struct {
     {"offered", "link", O_RDONLY, -ELOOP},
     {"offered", "near", O_RDONLY, -ELOOP},
     {"offered", "up/secret", O_RDONLY, -ELOOP},
-    {"offered", "hard", O_RDONLY, -EPERM},
+    {"offered", "hard", O_RDONLY, -EMLINK},
     // What is ferry's own can't be offered, whether the directory is above or below its mark.
     {"offered", "own/tls/ca.key", O_RDONLY, -EPERM},
     {"offered", "own/new", O_RDWR | O_CREAT, -EPERM},

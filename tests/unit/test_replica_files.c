@@ -455,7 +455,7 @@ START_TEST(a_log_is_not_replayed_to_a_linked_or_private_file_that_is_no_configur
     ck_assert(_i ? private_directory_mark("pool") : link(SECOND, "outside") == 0);
     json_array_remove(json_object_get(json_object_get(job, "description"), "disks"), 1);
     replicate_disks(1);
-    ck_assert_int_eq(recover(), -EPERM);
+    ck_assert_int_eq(recover(), _i ? -EPERM : -EMLINK);
     ck_assert(scene_reads(SECOND, "old!"));
 }
 END_TEST
@@ -1097,6 +1097,23 @@ START_TEST(the_copies_of_deleted_disks_are_kept)
 }
 END_TEST
 
+// The base is lost, and then either returns or doesn't before the replica is removed.
+START_TEST(a_replica_is_kept_while_its_base_is_missing)
+{
+    json_t *image = json_array_get(json_object_get(request, "images"), 1);
+    make_replica();
+    json_set_change(image, "is_base_missing", true);
+    ck_assert_int_eq(run_worker(apply_update, FIRST_EPOCH), 0);
+    json_set_change(image, "is_base_missing", !_i);
+    ck_assert_int_eq(run_worker(begin_update, FIRST_EPOCH), 0);
+    ck_assert(scene_reads("@", "new!") && !scene_has(LOST));
+    ck_assert_int_eq(replica_files_remove(scene_path(DIRECTORY), json_object_get(job, "pools"),
+                                          &web, NULL, &err),
+                     0);
+    ck_assert_int_eq(scene_reads(LOST, "new!"), !_i);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("a replica's files");
@@ -1111,6 +1128,7 @@ int main(void)
     tcase_add_loop_test(tests, planted_links_are_not_overwritten_as_side_files, 0, 2);
     tcase_add_loop_test(tests, hard_links_are_only_rejected_where_others_can_plant_them, 0,
                         COUNT(linked_files));
+    tcase_add_loop_test(tests, a_replica_is_kept_while_its_base_is_missing, 0, 2);
     tcase_add_test(tests, a_new_update_drops_an_unfinished_one);
     tcase_add_test(tests, an_image_is_only_resized_when_the_log_is_replayed);
     tcase_add_test(tests, the_log_is_locked_against_other_workers);

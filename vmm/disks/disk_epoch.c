@@ -250,6 +250,7 @@ static void disk_epoch_read_label(int fd, struct disk_label *label)
     label->branch = bytes_get_u32(bytes + BRANCH_AT);
     label->made_by_ferry = bytes_get_u32(bytes + FLAGS_AT) & 1;
     label->is_only_copy = bytes_get_u32(bytes + FLAGS_AT) & 2;
+    label->awaits_base = bytes_get_u32(bytes + FLAGS_AT) & 4;
 }
 
 static int disk_epoch_write_at(const char *path, const uint8_t *bytes, size_t size, uint64_t offset,
@@ -270,7 +271,8 @@ int disk_epoch_write_label(const char *path, const struct disk_label *label, str
     memcpy(bytes, label_magic, MAGIC_SIZE);
     memcpy(bytes + UUID_AT, label->uuid.bytes, sizeof(label->uuid.bytes));
     bytes_put_u32(bytes + BRANCH_AT, label->branch);
-    bytes_put_u32(bytes + FLAGS_AT, (label->made_by_ferry ? 1 : 0) | (label->is_only_copy ? 2 : 0));
+    bytes_put_u32(bytes + FLAGS_AT, (label->made_by_ferry ? 1 : 0) | (label->is_only_copy ? 2 : 0) |
+                                        (label->awaits_base ? 4 : 0));
     bytes_put_u32(bytes + CRC_AT, crc32c(0, bytes, CRC_AT));
     return disk_epoch_write_at(path, bytes, sizeof(bytes), LABEL_OFFSET, err);
 }

@@ -12,9 +12,9 @@
 // image (u64 size, mtime and ctime), and a CRC-32C of the slot up to there.
 //
 // The label at offset 8192 says which disk the image is: "ferryDL1", 16 bytes UUID, u32 branch, u32
-// flags (1: ferry created the image, 2: `is_only_copy`) and CRC-32C. An old file doesn't have the
-// label and what follows a mark. At offset 8228, the members of a `struct disk_binding` follow in
-// order, without a checksum.
+// flags (1: ferry created the image, 2: `is_only_copy`, 4: `awaits_base`) and CRC-32C. An old file
+// doesn't have the label and what follows a mark. At offset 8228, the members of a `struct
+// disk_binding` follow in order, without a checksum.
 //
 // At offset 8704, "ferryFU1" and a u64 epoch say that a machine without a lease has had the image
 // since the slot with that epoch was written.
@@ -78,6 +78,7 @@ struct disk_label {
     uint32_t branch;
     bool made_by_ferry;
     bool is_only_copy; // a replica whose original file was deleted or replaced
+    bool awaits_base;  // `is_only_copy` only holds until the original's base image returns
 };
 
 // Identifies the file that a replica was last updated from. All zero if that isn't known.

@@ -43,7 +43,9 @@ static void replica_image_examine(const struct replica_files *replica, const jso
     *found =
         (struct found_image){.disk = &replica->config.disks[json_field_number(image, "index")],
                              .label = {.branch = (uint32_t)json_field_number(image, "branch")}};
-    found->label.is_only_copy = json_field_flag(image, "is_deleted");
+    const bool is_deleted = json_field_flag(image, "is_deleted");
+    found->label.awaits_base = !is_deleted && json_field_flag(image, "is_base_missing");
+    found->label.is_only_copy = is_deleted || found->label.awaits_base;
     uuid_parse(json_field_text(image, "uuid"), &found->label.uuid);
     disk_expectation_from_json(&expected, json_object_get(replica->job, "expected"));
     expected.record.list = (struct recorded_disks){
@@ -264,14 +266,17 @@ int replica_image_protect(const struct replica_files *replica, const json_t *ima
     replica_image_examine(replica, image, &found);
     const char *path = found.disk->path;
     struct disk_label label = found.evidence.label;
-    if (!found.is_own || found.evidence.copy != DISK_COPY_REPLICA ||
-        label.is_only_copy == found.label.is_only_copy)
+    if (!found.is_own || found.evidence.copy != DISK_COPY_REPLICA)
         return 0;
-    if (label.is_only_copy && json_field_flag(image, "is_base_missing")) // it's still the only copy
+    // Unless the base has returned, the machine now uses a file that may have other contents.
+    const bool may_recover = label.awaits_base && uuid_equal(&label.uuid, &found.label.uuid);
+    if (label.is_only_copy && !may_recover)
+        return found.label.is_only_copy ? 0 : replica_image_move_aside(path, &found.evidence, err);
+    if (label.is_only_copy == found.label.is_only_copy &&
+        label.awaits_base == found.label.awaits_base)
         return 0;
-    if (label.is_only_copy) // the machine now uses another file, which may have other contents
-        return replica_image_move_aside(path, &found.evidence, err);
-    label.is_only_copy = true;
+    label.is_only_copy = found.label.is_only_copy;
+    label.awaits_base = found.label.awaits_base;
     return disk_epoch_write_label(path, &label, err);
 }
 
@@ -377,22 +382,16 @@ static int replica_image_take_over(struct replica_files *replica, const json_t *
     return r;
 }
 
-// Whether another user could have planted the file at `path`.
-static bool replica_image_is_exposed(const char *path)
-{
-    const char *name;
-    struct stat st;
-    auto_close int parent = path_open_parent(path, &name);
-    return fstat(parent, &st) != 0 || st.st_uid != geteuid() || st.st_mode & (S_IWGRP | S_IWOTH);
-}
-
 int replica_image_open_file(const char *path, int flags, struct error *err)
 {
     struct stat st;
     const int fd = path_open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY | flags, 0600);
     if (fd < 0)
         return error_set_errno(err, -fd, "cannot open '%s'", path);
-    if ((fstat(fd, &st) == 0 && st.st_nlink <= 1) || !replica_image_is_exposed(path))
+    if (fstat(fd, &st) == 0 && st.st_nlink <= 1)
+        return fd;
+    auto_close int parent = path_open_parent(path, &(const char *){0});
+    if (directory_may_have_links(parent))
         return fd;
     close(fd);
     return error_set(err, EMLINK,

@@ -40,6 +40,7 @@ struct replica_sender {
     json_t *state; // the replica's, as last seen (replica_files.h); NULL: it's incomplete
     uint64_t confirmed_ns, time_ms, failing_ns, paused_ns, reported_ns; // see replica_sender.h
     struct error problem;
+    char missing_base[NAME_MAX + 1];
     unsigned broken_copies; // whole-disk copies that failed since the last successful update
     // The current update:
     struct snapshot_op op;
@@ -55,16 +56,14 @@ static void replica_sender_report(struct replica_sender *s)
         {"confirmed_ns", json_integer(s->confirmed_ns)},
         {"time_ms", json_integer(s->time_ms)},
         {"problem", json_string(s->problem.message) ?: json_string(strerror(s->problem.code))},
+        {"missing_base", json_string(s->missing_base)},
         {"failing_ns", json_integer(s->failing_ns)},
         {"sent_bytes", json_integer(s->link.sent_bytes)},
         {"paused_ns", json_integer(s->paused_ns)},
         {0}});
-    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++) {
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
         if (s->source.disks[i].is_deleted)
             json_set_change(report, "has_deleted_disk", true);
-        if (s->source.disks[i].is_base_missing)
-            json_set_change(report, "has_missing_base", true);
-    }
     if (s->is_whole)
         json_field_set_number(report, "percent",
                               MIN(99, s->source.read_bytes * 100 / (s->source.planned_bytes | 1)));
@@ -304,7 +303,7 @@ static json_t *replica_sender_describe(struct replica_sender *s, struct error *e
         const int64_t digest =
             fd < 0 ? fd : replica_image_identify(fd, json_string_value(path), &why);
         // The replica may have its copy already, so a lost ISO doesn't stop the updates.
-        if (digest == -ENOENT || digest == -EIO) {
+        if (backup_source_is_gone(digest)) {
             json_array_append_new(files, json_null());
             continue;
         }
@@ -507,6 +506,11 @@ static int replica_sender_open(struct replica_sender *s, struct error *err)
     for (unsigned i = 0; i < config->disk_count; i++)
         config->disks[i].no_backup = !(json_field_number(job, "copied") >> i & 1);
     r = r ?: backup_source_open(&s->source, &s->op.location.home, config, s->op.client, true, err);
+    s->missing_base[0] = 0;
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (s->source.disks[i].is_base_missing)
+            snprintf(s->missing_base, sizeof(s->missing_base), "%s",
+                     basename(config->disks[i].base));
     return r ?: replica_sender_bind(s, err);
 }
 

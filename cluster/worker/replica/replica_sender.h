@@ -21,6 +21,6 @@
 //   percent         only while whole disks are being copied or compared
 //   problem         why updates have been failing since `failing_ns`, or ""
 //   has_deleted_disk         a disk's file was deleted or replaced while the machine runs
-//   has_missing_base         a base image is missing, modified or unreadable
+//   missing_base    the name of a base image that is missing, modified or unreadable, or ""
 //   sent_bytes, paused_ns    totals for this process, and the guest's longest pause
 int replica_sender_run(json_t *request, struct error *err);
