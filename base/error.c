@@ -9,7 +9,7 @@
 
 // ELOOP nearly always comes from O_NOFOLLOW or base/files/confined_path.h, and not from a loop.
 #define REFUSED_LINK "the path contains a symbolic link. Use the real path instead"
-// EMLINK also comes from confined_path.h, because ferry never reaches a file system's link limit.
+// EMLINK means that ferry rejected a hard-linked file. It never reaches a file system's link limit.
 #define REFUSED_HARD_LINK "the file has other hard links. Remove the extra links"
 
 // `reason` follows after a colon, unless it is NULL.

@@ -46,7 +46,8 @@ static char *machine_guest_stats(void *opaque)
 }
 
 // A frozen machine may already run on another host. The hub then asks again, or passes the request
-// on. A machine that a panic has paused outlasts its command, so that it can be dumped.
+// on. A machine that was paused by a panic is kept after its command ends, so that it can be
+// dumped.
 static void machine_guest_kill(void *opaque)
 {
     struct machine *m = opaque;

@@ -207,22 +207,23 @@ void replica_driver_report(struct agent_driver *driver, struct agent_slot *slot)
     progress->confirmed_ns = json_field_number(report, "confirmed_ns");
     char *reason = slot->report.reason;
     const char *base = json_field_text(report, "missing_base");
+    const bool is_updated = entry->owner.replica.state == REPLICA_CURRENT && !failing_ns;
     const bool may_explain = slot->report.view.process == LOCAL_LIVE &&
                              (!reason[0] || strstr(reason, MISSING_FILE_REASON));
     if (may_explain && json_field_flag(report, "has_deleted_disk")) {
         snprintf(reason, sizeof(slot->report.reason),
                  "one of its disk files was deleted or replaced. %s",
-                 entry->owner.replica.state == REPLICA_CURRENT && !failing_ns
+                 is_updated
                      ? "To recover the disk, pause the machine, wait a few seconds, kill it, and "
                        "start it with --from-replica"
                      : "To save its data, run `ferry backup` while the machine is still running");
         slot->report.is_blocked = true;
     } else if (may_explain && base[0]) {
         message_format(
-            reason, sizeof(slot->report.reason),
-            MISSING_BASE_REASON
-            ": '%s'. If you can't restore it, stop the machine and start it with --from-replica",
-            base);
+            reason, sizeof(slot->report.reason), MISSING_BASE_REASON ": '%.50s'. %s", base,
+            is_updated
+                ? "If you can't restore it, stop the machine and start it with --from-replica"
+                : "Restore the original file, because the replica is behind");
         slot->report.is_blocked = true;
     }
     // Brief failures are normal, for example until the other host has seen the same records.

@@ -128,7 +128,7 @@ check "the write is replicated" await cmp -i 4096 -n 4096 "$work/ssd1/trim.img" 
 invariant "and the other blocks are intact" cmp -i 8192 "$work/ssd1/base.img" "$work/ssd2/trim.img"
 mv "$work/ssd1/moved.img" "$work/ssd1/moving.img" && echo other >>"$work/ssd1/moving.img"
 check "but a modified base stops replication" await replica_is trim behind h2
-check "and the status names it" status_warns "trim.*modified.*'moving.img'" 3
+check "and the status names it" await status_warns "trim.*modified.*'moving.img'. Restore the original" 3
 says "and the replica can't be turned off" 1 "*only copy*" on 3 set trim --replica off
 quiet on 3 kill trim && quiet on 3 vm rm trim --yes --wait --all-disks
 

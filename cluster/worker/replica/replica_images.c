@@ -268,8 +268,10 @@ int replica_image_protect(const struct replica_files *replica, const json_t *ima
     struct disk_label label = found.evidence.label;
     if (!found.is_own || found.evidence.copy != DISK_COPY_REPLICA)
         return 0;
-    // Unless the base has returned, the machine now uses a file that may have other contents.
-    const bool may_recover = label.awaits_base && uuid_equal(&label.uuid, &found.label.uuid);
+    // Only a returning base clears the flag. Otherwise, the machine now uses another file, whose
+    // contents may differ.
+    const bool may_recover = label.awaits_base && uuid_equal(&label.uuid, &found.label.uuid) &&
+                             label.branch == found.label.branch;
     if (label.is_only_copy && !may_recover)
         return found.label.is_only_copy ? 0 : replica_image_move_aside(path, &found.evidence, err);
     if (label.is_only_copy == found.label.is_only_copy &&
@@ -366,6 +368,8 @@ static int replica_image_take_over(struct replica_files *replica, const json_t *
     const struct disk_facts spare = {.state = DISK_STATE_INCOMPLETE, .made_by_ferry = true};
     found.label.made_by_ferry = !found.exists || is_lost || pool_was_made_for(path, machine) ||
                                 disk_evidence_is_made_by_ferry(&found.evidence);
+    if (found.label.awaits_base) // a first copy can't succeed without the base
+        found.label.is_only_copy = found.label.awaits_base = false;
     int r = replica_image_check_takeover(&found, epoch, err);
     r = r ?: disk_files_check_deletion(path, &spare, err); // fails if a process uses the file
     if (!r && is_lost)
