@@ -16,6 +16,7 @@
 #include "migrate/source.h"
 #include "migrate/target.h"
 #include "vmm/disks/machine_space.h"
+#include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
 #include "vmm/used_pages.h"
@@ -478,6 +479,8 @@ static void snapshot(void *opaque, struct control_request *request, json_t *para
     else if (rc == 0)
         rc =
             disks.buffer_limit ? snapshot_check_backup(mc, params, &err) : snapshot_check(mc, &err);
+    if (rc == 0 && !disks.is_dump)
+        rc = machine_check_can_halt(mc->machine, &err);
     if (rc == 0) {
         snapshot_writer_free(mc->snapshot);
         mc->snapshot = NULL;

@@ -17,6 +17,7 @@
 #include "vmm/cpu/cpuid.h"
 #include "vmm/disks/machine_space.h"
 #include "vmm/layout.h"
+#include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
 #include "vmm/machine_plugged_memory.h"
@@ -60,7 +61,7 @@ static void resume_halted(struct machine *m)
 
 void machine_unpark_vcpus(struct machine *m)
 {
-    if (m->state == MACHINE_RUNNING && !m->frozen && !m->vcpus_frozen &&
+    if (m->state == MACHINE_RUNNING && !m->frozen && !m->vcpus_frozen && !m->pause_is_due &&
         !atomic_load(&m->request) && !atomic_load(&m->failed_vcpu))
         vcpus_unpark(&m->vcpus);
 }
@@ -166,6 +167,7 @@ static int vmm_machine_reset(struct machine *m, const char *why, struct error *e
     m->button.left_ns = 0;
     m->guest_has_stopped = false;
     m->panic = 0;
+    m->pause_is_due = false;
     free(m->crash_report);
     m->crash_report = NULL;
     bool was_running = m->state == MACHINE_RUNNING, last;
@@ -222,6 +224,18 @@ static struct vcpu *find_panicked(struct machine *m)
     return &m->vcpus.list[0];
 }
 
+void machine_serve_due_pause(struct machine *m)
+{
+    if (!m->pause_is_due || m->state != MACHINE_RUNNING ||
+        machine_check_can_halt(m, &(struct error){0}))
+        return;
+    m->pause_is_due = false;
+    machine_halt(m);
+    m->state = MACHINE_PAUSED;
+    machine_changes_paused(m);
+    machine_emit(m, MACHINE_EVENT_PAUSED);
+}
+
 // The vCPUs are parked.
 static void serve_panic(struct machine *m, unsigned events)
 {
@@ -244,10 +258,8 @@ static void serve_panic(struct machine *m, unsigned events)
     } else if (panicked && m->config.on_panic == ON_PANIC_RESET) {
         vmm_machine_reset(m, " after a panic", &err);
     } else if (panicked && m->config.on_panic == ON_PANIC_PAUSE) {
-        machine_halt(m);
-        m->state = MACHINE_PAUSED;
-        machine_changes_paused(m);
-        machine_emit(m, MACHINE_EVENT_PAUSED);
+        m->pause_is_due = true;
+        machine_serve_due_pause(m);
     } else {
         machine_unpark_vcpus(m);
     }
@@ -289,6 +301,7 @@ static void serve_requests(struct machine *m)
     uint64_t request = atomic_exchange(&m->request, 0);
     if (m->state == MACHINE_STOPPED || m->state == MACHINE_CREATED || m->guest_has_stopped)
         return;
+    machine_serve_due_pause(m);
     if (request) {
         // The vCPU that made the request has asked all to park, but may not be parked yet.
         vcpus_park(&m->vcpus);
@@ -574,7 +587,7 @@ static void machine_park_and_serve(struct machine *m)
 int machine_freeze(struct machine *m, bool *was_running, struct error *err)
 {
     serve_requests(m);
-    if (m->space && machine_resume(m, false, err) < 0)
+    if (machine_check_can_halt(m, err) || (m->space && machine_resume(m, false, err) < 0))
         return -err->code;
     machine_park_and_serve(m);
     if (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED)
@@ -749,6 +762,8 @@ int machine_pause(struct machine *m, struct error *err)
         return 0;
     if (m->state != MACHINE_RUNNING)
         return machine_refuse(m, "pause", err);
+    if (machine_check_can_halt(m, err))
+        return -EBUSY;
     machine_halt(m);
     machine_lease_check(m);
     if (m->state == MACHINE_LEASE_LOST)
@@ -820,6 +835,8 @@ int machine_reset(struct machine *m, struct error *err)
         return machine_refuse(m, "reset", err);
     if (m->holds)
         return error_set(err, EBUSY, "cannot reset: a migration or snapshot is in progress");
+    if (machine_check_can_halt(m, err))
+        return -EBUSY;
     if (m->state == MACHINE_RUNNING) {
         machine_halt(m);
         // A vCPU may have requested a machine stop just before it parked. Handle that request

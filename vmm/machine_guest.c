@@ -51,8 +51,8 @@ static char *machine_guest_stats(void *opaque)
 static void machine_guest_kill(void *opaque)
 {
     struct machine *m = opaque;
-    const bool is_kept = m->config.on_panic == ON_PANIC_PAUSE && m->state == MACHINE_PAUSED &&
-                         m->panic & PVPANIC_PANICKED;
+    const bool is_kept = m->config.on_panic == ON_PANIC_PAUSE && m->panic & PVPANIC_PANICKED &&
+                         (m->state == MACHINE_PAUSED || m->pause_is_due);
     if (!m->frozen && !is_kept && !machine_is_managed(m))
         machine_finish(m);
 }

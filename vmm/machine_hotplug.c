@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <sys/uio.h>
 #include <unistd.h>
@@ -587,19 +588,38 @@ json_t *machine_list_lost(struct machine *m)
     return ids;
 }
 
+#define DISK_PATIENCE_NS (10 * NSEC_PER_SEC)
+
+static bool disk_is_hanging(const struct machine *m, const struct device *d)
+{
+    // Requests that ferry held back during a pause weren't waiting for the storage.
+    const uint64_t since_ns = MAX(virtio_device_oldest_request(d), m->resumed_ns);
+    return m->state == MACHINE_RUNNING && since_ns != UINT64_MAX &&
+           since_ns + DISK_PATIENCE_NS <= clock_monotonic_ns();
+}
+
+int machine_check_can_halt(struct machine *m, struct error *err)
+{
+    // A halt only waits a limited time for a disk that has a server.
+    for (struct device *d = m->devices; d; d = d->next)
+        if (disk_is_hanging(m, d) && !find_connection(m, d))
+            return error_set(err, EBUSY,
+                             "the machine can't be paused or reset while the storage for %s isn't "
+                             "responding. Try again once it recovers",
+                             d->id);
+    return 0;
+}
+
 void machine_describe_disk_problems(struct machine *m, char *text, size_t size)
 {
-    const uint64_t now = clock_monotonic_ns(), patience_ns = 10 * NSEC_PER_SEC;
-    // Requests that ferry held back during a pause weren't waiting for the storage.
-    const bool may_hang = m->state == MACHINE_RUNNING && now - m->resumed_ns >= patience_ns;
     text[0] = 0;
     for (struct device *d = m->devices; d; d = d->next) {
         if (strcmp(d->ops->kind, "virtio-blk") != 0)
             continue;
-        const int error = virtio_blk_lasting_error(d, now, patience_ns);
+        const int error = virtio_blk_lasting_error(d, clock_monotonic_ns(), DISK_PATIENCE_NS);
         if (error)
             text_list_add(text, size, "; ", "%s is failing: %s", d->id, strerror(error));
-        else if (may_hang && virtio_device_oldest_request(d) <= now - patience_ns)
+        else if (disk_is_hanging(m, d))
             text_list_add(text, size, "; ", "%s is hanging: its storage is not responding", d->id);
     }
 }

@@ -1,5 +1,6 @@
 // crash: puts the machine into a state from which it can't continue; mode= selects the state. Some
 // modes stop the machine, which the hypervisor must report. The modes that a guest survives pass.
+#include "guest/drivers/pvpanic.h"
 #include "guest/lib/console.h"
 #include "guest/lib/memory.h"
 #include "guest/lib/options.h"
@@ -92,8 +93,6 @@ static bool crash_exception(void)
     __asm__ volatile("ud2");
     return false;
 }
-
-enum { PANIC_PORT = 0x505, PANICKED = 1, CRASH_KERNEL = 2 };
 
 // Reports a kernel panic count= times. The host decides what follows; the test itself continues.
 static bool crash_panic(void)

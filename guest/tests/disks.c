@@ -7,6 +7,9 @@
 //                                             value 0 makes a hole. flush=0: no flush.
 //   do=discard disk=ID at=N count=N value=0   discards sectors
 //   do=churn disk=ID                          writes single sectors until the next command
+//   do=submit disk=ID                         writes the first sector without waiting. The disk
+//                                             can't be used afterwards
+//   do=panic                                  reports a kernel panic
 //   do=eject disk=ID                          ejects the disk, although the host hasn't asked
 //   do=hardware                               prints the vCPUs, the memory and each NIC
 //
@@ -15,6 +18,7 @@
 #include "guest/drivers/hotplug.h"
 #include "guest/drivers/ioapic.h"
 #include "guest/drivers/lapic.h"
+#include "guest/drivers/pvpanic.h"
 #include "guest/drivers/serial.h"
 #include "guest/drivers/virtio_blk.h"
 #include "guest/layout.h"
@@ -134,6 +138,11 @@ static void disk_run_command(struct disk *disk, const char *tag)
     } else if (option_is("disk", disk->id) && option_is("do", "churn")) {
         churning = disk;
         churned = 0;
+    } else if (option_is("disk", disk->id) && option_is("do", "submit")) {
+        static struct blk_request write = {
+            .header.type = BLK_WRITE, .data = (uint8_t *)buffer, .size = BLK_SECTOR};
+        errors += !blk_submit(&disk->queue, &write);
+        virtqueue_kick(&disk->queue);
     } else if (option_is("disk", disk->id) && option_is("do", "eject")) {
         port_write32(HOTPLUG_PRESENT, 1u << (disk - disks));
     } else if (option_is("disk", disk->id)) {
@@ -176,6 +185,8 @@ static void disks_run_command(const char *line)
     disks_follow_hotplug();
     if (option_is("do", "hardware"))
         disks_print_hardware(tag);
+    if (option_is("do", "panic"))
+        port_write8(PANIC_PORT, PANICKED);
     for (unsigned slot = 0; slot < SLOTS; slot++)
         if (disks[slot].id[0])
             disk_run_command(&disks[slot], tag);

@@ -12,10 +12,9 @@ serve() { # DIRECTORY
     await mountpoint -q "$work/$1"
 }
 has_logged() { ferry logs "$1" | grep -q "$2"; }
-boot() { run "$1" disks --disk "$work/$1/$1.raw,size=1M" && await has_logged "$1" "disks ready"; }
-guest_writes() {
-    echo "tag=1 do=write disk=disk0 at=8 count=8 value=7" | socat - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/$1/console.sock" >/dev/null
-}
+boot() { run "$1" disks --on-panic pause --disk "$work/$1/$1.raw,size=1M" && await has_logged "$1" "disks ready"; }
+guest_does() { echo "tag=1 $2" | socat - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/$1/console.sock" >/dev/null; }
+guest_writes() { guest_does "$1" "do=write disk=disk0 at=8 count=8 value=7"; }
 ps_shows() { ferry ps | grep -q "$1"; }
 
 serve fails
@@ -26,12 +25,20 @@ require "another one uses a second server" boot hangs
 kill -KILL "$failing_server"
 kill -STOP "$server"
 guest_writes fails
-guest_writes hangs
+guest_does hangs "do=submit disk=disk0"
 check "ps reports failed writes with their cause" await ps_shows "^fails .*disk0 is failing: ."
 check "and a hanging write" await ps_shows "^hangs .*disk0 is hanging"
 says "so does info" 0 "*disk0 is hanging*" timeout 60 ferry info hangs
 says "and why" 0 "*disk0 is failing*" ferry why fails
+says "a pause is rejected instead of blocking the machine" 1 "*storage for disk0 isn't responding*" timeout 60 ferry pause hangs
+says "so is a reset" 1 "*storage for disk0 isn't responding*" timeout 60 ferry reset hangs
+says "and a snapshot" 1 "*storage for disk0 isn't responding*" timeout 60 ferry snapshot hangs --file "$work/stuck"
+guest_does hangs do=panic
+require "the guest panics" await eval 'ferry logs --vmm hangs | grep -q panicked'
+check "and can still be dumped" timeout 60 ferry dump hangs "$work/core"
+invariant "its vCPUs stay stopped" test "$(ferry logs hangs | grep -c " done")" = 1
 kill -CONT "$server"
+check "the machine is paused once its write completes" await is_state hangs paused
 check "the report clears when the storage responds" await not ps_shows hanging
 
 umount -l "$work/fails"
