@@ -228,7 +228,11 @@ static int check_content(struct disk_config *disk, int fd, struct error *err)
 static int image_check_disk(struct disk_config *disk, struct error *err)
 {
     struct stat st;
-    const char *path = disk->base ? disk->base : disk->path;
+    // A full copy doesn't depend on its base, whose storage may be gone or hanging.
+    const bool needs_base =
+        disk->base && (access(disk->path, F_OK) != 0 ||
+                       block_overlay_find_kind(disk->path, NULL) != BLOCK_OVERLAY_COPY);
+    const char *path = needs_base ? disk->base : disk->path;
     // Non-blocking, so that opening a FIFO cannot block.
     auto_close int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
     if (fd < 0)
