@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/path_prefix.h"
 #include "base/filter/thread_filter.h"
 #include "base/log.h"
 #include "base/process/run_program.h"
@@ -57,8 +58,7 @@ static void confined_spawn_list_paths(struct path_list *list, const char *progra
 {
     bool has_program = false;
     for (const struct sandbox_readable *entry = confined_program_readable; entry->path; entry++) {
-        const size_t length = strlen(entry->path);
-        has_program |= strncmp(program, entry->path, length) == 0 && program[length] == '/';
+        has_program |= path_strip_directory(program, entry->path) != NULL;
         confined_spawn_add_path(list, entry->path, entry->access);
     }
     if (!has_program)

@@ -9,6 +9,7 @@
 #include "base/array.h"
 #include "base/cleanup.h"
 #include "base/files/directory_names.h"
+#include "base/files/path_prefix.h"
 #include "base/json_record.h"
 #include "devices/block/block_nbd.h"
 #include "devices/pci.h"
@@ -61,9 +62,7 @@ bool inventory_is_inside(const struct inventory_machine *machine, const char *pa
     auto_free char *file = realpath(path, NULL);
     if (!directory || !file)
         return false;
-    size_t length = strlen(directory);
-    return (strncmp(file, directory, length) == 0 && file[length] == '/') ||
-           inventory_is_directly_in(directory, path);
+    return path_strip_directory(file, directory) || inventory_is_directly_in(directory, path);
 }
 
 const char *inventory_staging_path(const char *path, const struct disk_identity *identity,

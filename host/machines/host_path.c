@@ -12,6 +12,7 @@
 #include "base/files/confined_path.h"
 #include "base/files/data_dir.h"
 #include "base/files/path_links.h"
+#include "base/files/path_prefix.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "host/machines/run_record.h"
@@ -545,11 +546,8 @@ int host_path_open_parent(const struct host_path *place, bool creates, char name
 static bool host_path_contains(const char *path, const char *pattern, const char *folder)
 {
     auto_free char *above = realpath(path, NULL), *below = realpath(folder, NULL);
-    if (!above || !below)
-        return false;
-    const size_t length = strcmp(above, "/") == 0 ? 0 : strlen(above);
-    return strncmp(above, below, length) == 0 && below[length] == '/' &&
-           fnmatch(pattern, below + length + 1, FNM_PATHNAME | FNM_LEADING_DIR) == 0;
+    const char *inner = above && below ? path_strip_directory(below, above) : NULL;
+    return inner && fnmatch(pattern, inner, FNM_PATHNAME | FNM_LEADING_DIR) == 0;
 }
 
 int host_path_check_unshared(const char *path, const char *pattern,
