@@ -260,6 +260,7 @@ const char *control_error_code(const struct error *err)
         {EINVAL, "invalid-params"}, {ERANGE, "invalid-params"}, {EFAULT, "invalid-params"},
         {EBUSY, "wrong-state"},     {ENOTSUP, "not-supported"}, {ENOMEM, "no-memory"},
         {EPERM, "not-allowed"},     {EAGAIN, "in-use"},         {EDQUOT, "quota"},
+        {EMLINK, "not-allowed"},
     };
     for (size_t i = 0; i < sizeof(codes) / sizeof(codes[0]) && !err->answer; i++)
         if (codes[i].number == err->code)

@@ -220,7 +220,8 @@ void replica_driver_report(struct agent_driver *driver, struct agent_slot *slot)
         slot->report.is_blocked = true;
     } else if (may_explain && base[0]) {
         message_format(
-            reason, sizeof(slot->report.reason), MISSING_BASE_REASON ": '%.50s'. %s", base,
+            reason, sizeof(slot->report.reason),
+            "one of its base images is missing, modified or unreadable: '%.50s'. %s", base,
             is_updated
                 ? "If you can't restore it, stop the machine and start it with --from-replica"
                 : "Restore the original file, because the replica is behind");

@@ -10,7 +10,6 @@
 
 // How a running machine's state reports a file that disappeared. The file's name follows.
 #define MISSING_FILE_REASON "it might not restart or fail over, because"
-#define MISSING_BASE_REASON "one of its base images is missing, modified or unreadable"
 
 // A purpose is a set of these bits: the kinds of resources that an operation uses.
 enum resource_kind {

@@ -8,6 +8,7 @@
 
 #include "base/json_fields.h"
 #include "cluster/api/methods.h"
+#include "cluster/api/methods/api_replicas.h"
 #include "cluster/api/reach.h"
 #include "cluster/api/record_rules.h"
 #include "cluster/api/streams/record_device.h"
@@ -333,7 +334,7 @@ static int device_resize(struct api_call *call, const struct machine_entry *entr
     const bool is_file = pool ? !json_object_get(pool, "type") : managed_disk_is_file(disk);
     const uint64_t mib = usage_size_of(&now.config, entry->owner.usage.disks, disk->path);
     uint64_t current = device_recall_size(&now, disk, mib);
-    int r = is_live ? reach_control(call, client)
+    int r = is_live ? api_replicas_check_growth(call, entry, id) ?: reach_control(call, client)
                     : api_check_format(call, FORMAT_EDITS, "growing a stopped machine's disk");
     if (!r && is_live)
         r = device_call_measure(*client, id, &current, &call->err);

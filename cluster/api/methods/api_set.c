@@ -586,7 +586,7 @@ int api_vm_rules(struct api_call *call)
     struct machine_record changed = {0};
     call->read = api_read_tenant;
     call->changed = &changed;
-    int r = api_change(call, fill_rules);
+    int r = api_replicas_check_removal(call) ?: api_change(call, fill_rules);
     free(changed.placement);
     if (!r)
         api_set_await_deadline(call);

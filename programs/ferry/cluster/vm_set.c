@@ -10,7 +10,6 @@
 #include "base/json_fields.h"
 #include "cluster/api/methods.h"
 #include "cluster/api/streams/record_device.h"
-#include "cluster/records/whereabouts.h"
 #include "cluster/worker/cluster_machine.h"
 #include "host/pools/volumes.h"
 #include "programs/ferry/access/daemon_access.h"
@@ -288,6 +287,8 @@ static int vm_set_rules(const struct set_options *o, const char *name, struct er
     if (o->restart)
         json_object_set_new(params, "restart", json_string(vm_restart_policy(o->restart)));
     placement_add_replica(&o->placement, params);
+    if (o->placement.replica && o->forces_removal)
+        json_object_set_new(params, "force", json_true());
     return daemon_call(&o->common, "vm.rules", params, &result, err);
 }
 
@@ -310,23 +311,6 @@ static int vm_set_check_disks(const struct vm_change *change, struct error *err)
     return 0;
 }
 
-// Turning off or moving a replica deletes its images, which may be the only copy of a deleted disk.
-// The replica's host keeps such a copy, but only if it has received an update since the deletion.
-static int vm_set_check_replica(struct vm_change *change, struct error *err)
-{
-    const int r = change->machine ? 0 : vm_set_read(change, err);
-    const char *current = json_field_text(json_object_get(change->machine, "replica"), "setting");
-    if (r || !*current || strcmp(current, change->set->placement.replica) == 0)
-        return r;
-    if (strstr(json_field_text(change->machine, "reason"), MISSING_BASE_REASON))
-        return error_set(
-            err, EBUSY,
-            "cannot change the replica of '%s': it may have the only copy of a lost base image. "
-            "Restore the file, or stop the machine and run: ferry start %s --from-replica",
-            change->name, change->name);
-    return vm_refuse_deleted_disks(&change->set->common, change->name, err);
-}
-
 // Tries the whole change on a copy first. Disks grow last, because that can't be undone.
 static int vm_set_apply(struct vm_change *change, struct error *err)
 {
@@ -336,8 +320,6 @@ static int vm_set_apply(struct vm_change *change, struct error *err)
     int r = set_options_are_empty(&change->rest) ? 0 : vm_set_edit(change, &trial, err);
     if (!r)
         r = vm_set_check_disks(change, err);
-    if (!r && o->placement.replica)
-        r = vm_set_check_replica(change, err);
     for (unsigned i = 0; i < o->edit_count && !r; i++)
         if (o->edits[i].size)
             r = vm_set_resize(change, &o->edits[i], true, err);
