@@ -37,6 +37,36 @@ static void core_file_add_vcpu(struct byte_writer *notes, const struct saved_reg
     core_file_add_note(notes, "CORE", NT_PRSTATUS, &status, sizeof(status));
 }
 
+// Without this note, crash assumes that only the guest's online CPUs have an NT_PRSTATUS note.
+static void core_file_add_qemu_note(struct byte_writer *notes, const struct saved_registers *vcpu)
+{
+    const struct kvm_sregs *s = &vcpu->sregs;
+    const struct kvm_segment segments[] = {s->cs, s->ds, s->es, s->fs, s->gs, s->ss, s->ldt, s->tr};
+    struct {
+        uint32_t version, size;
+        struct kvm_regs regs;
+        struct qemu_segment {
+            uint32_t selector, limit, flags, padding;
+            uint64_t base;
+        } segments[8], gdt, idt;
+        uint64_t cr[5];
+    } note = {.version = 1,
+              .size = sizeof(note),
+              .regs = vcpu->regs,
+              .gdt = {.limit = s->gdt.limit, .base = s->gdt.base},
+              .idt = {.limit = s->idt.limit, .base = s->idt.base},
+              .cr = {s->cr0, 0, s->cr2, s->cr3, s->cr4}};
+    for (size_t i = 0; i < sizeof(segments) / sizeof(segments[0]); i++) {
+        const struct kvm_segment *from = &segments[i];
+        // The attributes have the same positions as in the upper half of a descriptor.
+        const uint32_t flags = from->type << 8 | from->s << 12 | from->dpl << 13 |
+                               from->present << 15 | from->avl << 20 | from->l << 21 |
+                               from->db << 22 | from->g << 23;
+        note.segments[i] = (struct qemu_segment){from->selector, from->limit, flags, 0, from->base};
+    }
+    core_file_add_note(notes, "QEMU", 0, &note, sizeof(note));
+}
+
 static int core_file_collect_notes(const struct snapshot_contents *source,
                                    struct byte_writer *notes, struct vmcoreinfo *info,
                                    struct error *err)
@@ -53,6 +83,8 @@ static int core_file_collect_notes(const struct snapshot_contents *source,
         // gdb needs distinct thread IDs, but drgn would mistake them for those of Linux tasks.
         if (r > 0)
             core_file_add_vcpu(notes, &vcpu, is_linux ? 0 : (pid_t)i + 1);
+        if (r > 0 && is_linux) // drgn rejects a core that has this note without VMCOREINFO
+            core_file_add_qemu_note(notes, &vcpu);
     }
     if (is_linux)
         core_file_add_note(notes, "VMCOREINFO", 0, info->text, strlen(info->text));

@@ -1,5 +1,5 @@
-// Converts a snapshot to a sparse ELF core, laid out like Linux's /proc/vmcore: an NT_PRSTATUS note
-// for each vCPU, the VMCOREINFO note, and segments for the kernel image and for each RAM region.
+// Converts a snapshot to a sparse ELF core, laid out like Linux's /proc/vmcore: the registers of
+// each vCPU, the VMCOREINFO note, and segments for the kernel image and for each RAM region.
 #pragma once
 
 #include "migrate/snapshot/snapshot.h"

@@ -141,10 +141,11 @@ static bool vmcoreinfo_search(struct note_search *s, uint64_t idt, struct vmcore
 bool vmcoreinfo_find(int fd, const struct snapshot_layout *layout,
                      const struct saved_registers *vcpu, struct vmcoreinfo *info)
 {
-    const unsigned levels = vcpu->cr4 & X86_CR4_LA57 ? 5 : 4;
-    struct note_search current = {fd, layout, vcpu->cr3, levels, 0};
-    struct note_search kernel = {fd, layout, vcpu->cr3 - PTI_USER_TABLE, levels, 0};
+    const unsigned levels = vcpu->sregs.cr4 & X86_CR4_LA57 ? 5 : 4;
+    struct note_search current = {fd, layout, vcpu->sregs.cr3, levels, 0};
+    struct note_search kernel = {fd, layout, vcpu->sregs.cr3 - PTI_USER_TABLE, levels, 0};
     // The order matters: without isolation, the preceding page may belong to a process.
-    return vmcoreinfo_search(&current, vcpu->idt_base, info) ||
-           (vcpu->cr3 & PTI_USER_TABLE && vmcoreinfo_search(&kernel, vcpu->idt_base, info));
+    return vmcoreinfo_search(&current, vcpu->sregs.idt.base, info) ||
+           (vcpu->sregs.cr3 & PTI_USER_TABLE &&
+            vmcoreinfo_search(&kernel, vcpu->sregs.idt.base, info));
 }

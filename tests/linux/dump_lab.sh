@@ -55,4 +55,15 @@ print([task.comm.string_() for task in for_each_task(prog)])
 END
 says "so does drgn" 0 "* panic *sysrq_handle_crash*forge_notes*" drgn -q -c "$work/panicked" -s "$vmlinux" \
     -s "$symbols/lib/modules/$release/kernel/drivers/misc/pvpanic/pvpanic.ko" "$work/trace.py"
+
+# The panic marked CPU 0 offline, and CPU 1 stopped where it wrote to the pvpanic device.
+printf 'help -r\nquit\n' >"$work/commands"
+crash -s -i "$work/commands" "$vmlinux" "$work/panicked" </dev/null >"$work/registers"
+cat >"$work/functions.py" <<'END'
+import re, sys
+for cpu, rip in re.findall(r"CPU (\d+):\n.*?RIP: (\w+)", open(sys.argv[1]).read(), re.DOTALL):
+    print(f"CPU {cpu} is in {prog.symbol(int(rip, 16)).name}")
+END
+says "crash shows each CPU's own registers, even if one is offline" 0 "*CPU 0 is in *CPU 1 is in iowrite8" \
+    drgn -q -c "$work/panicked" -s "$vmlinux" "$work/functions.py" "$work/registers"
 finish

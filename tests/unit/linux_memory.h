@@ -38,7 +38,6 @@ void linux_memory_add_note(const struct linux_memory *memory, uint64_t variable,
 
 static inline bool linux_memory_find_note(const struct linux_memory *m, struct vmcoreinfo *info)
 {
-    const struct saved_registers vcpu = {
-        .cr3 = m->vcpu.cr3, .cr4 = m->vcpu.cr4, .idt_base = m->vcpu.idt.base};
+    const struct saved_registers vcpu = {.sregs = m->vcpu};
     return vmcoreinfo_find(m->fd, &m->layout, &vcpu, info);
 }

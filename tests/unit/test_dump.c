@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 #include <sys/procfs.h>
 #include <unistd.h>
 
@@ -12,7 +13,8 @@
 #include "tests/unit/run_suite.h"
 #include "vmm/cpu/vcpu_state.h"
 
-enum { SIZE = 4 << 20, REAL_RIP = 0x1234 };
+enum { SIZE = 4 << 20, REAL_RIP = 0x1234, INNER = 0x4321 };
+enum { QEMU_RIP = 17, QEMU_IDT_BASE = 48, QEMU_CR3 = 52, QEMU_WORDS = 54 }; // in the "QEMU" note
 static const char real[] = LINUX_NOTE_TEXT("real"), forged[] = LINUX_NOTE_TEXT("forged");
 static struct linux_memory memory;
 
@@ -123,12 +125,19 @@ static void check_core(struct vcpu_state *vcpu)
 
     struct elf_prstatus status;
     struct user_regs_struct registers;
-    uint64_t pointer;
+    uint64_t pointer, qemu[QEMU_WORDS];
     ck_assert_int_eq(pread(out, &core, sizeof(core), 0), sizeof(core));
-    ck_assert_uint_lt(core.notes.p_filesz, 2 * sizeof(status));
+    const size_t qemu_offset = 20 + sizeof(status) + 20, qemu_end = qemu_offset + sizeof(qemu);
+    ck_assert_uint_eq(core.notes.p_filesz, qemu_end + 24 + roundup(strlen(real), 4));
     ck_assert_int_gt(pread(out, &status, sizeof(status), (off_t)core.notes.p_offset + 20), 0);
     memcpy(&registers, status.pr_reg, sizeof(registers));
     ck_assert_uint_eq(registers.rip, REAL_RIP);
+    ck_assert_int_gt(pread(out, qemu, sizeof(qemu), (off_t)(core.notes.p_offset + qemu_offset)), 0);
+    ck_assert_uint_eq(qemu[QEMU_RIP], REAL_RIP);
+    ck_assert_uint_eq(qemu[QEMU_IDT_BASE], LINUX_IDT);
+    ck_assert_uint_eq(qemu[QEMU_CR3], LINUX_TOP_TABLE);
+    for (unsigned i = 0; i < QEMU_WORDS; i++)
+        ck_assert_uint_ne(qemu[i], INNER);
     ck_assert_uint_eq(core.image.p_vaddr, LINUX_STEXT);
     ck_assert_uint_eq(core.image.p_offset, core.ram.p_offset + LINUX_IMAGE);
     ck_assert_uint_eq(core.ram.p_vaddr, LINUX_DIRECT_MAP);
@@ -158,7 +167,10 @@ START_TEST(an_inner_guests_registers_are_replaced)
     bytes_put_u64(saved + (is_svm ? 0x578 : 672), REAL_RIP);
     bytes_put_u64(saved + (is_svm ? 0x550 : 592), LINUX_TOP_TABLE);
     bytes_put_u64(saved + (is_svm ? 0x488 : 640), LINUX_IDT);
-    check_core(&(struct vcpu_state){.regs.rip = 1, .sregs.cr3 = LINUX_FREE, .nested = nested});
+    check_core(&(struct vcpu_state){
+        .regs = {.rip = INNER, .rax = INNER},
+        .sregs = {.cr2 = INNER, .cr3 = LINUX_FREE, .gs.base = INNER, .gdt.base = INNER},
+        .nested = nested});
     free(nested);
 }
 END_TEST

@@ -38,7 +38,7 @@ int saved_registers_read(struct byte_reader state, unsigned index,
     const struct kvm_sregs *s = &vcpu.sregs;
     // clang-format off
     *registers = (struct saved_registers){
-        .cr3 = s->cr3, .cr4 = s->cr4, .idt_base = s->idt.base,
+        .regs = *r, .sregs = *s,
         .general = {
             r->r15, r->r14, r->r13, r->r12, r->rbp, r->rbx, r->r11, r->r10, r->r9, r->r8,
             r->rax, r->rcx, r->rdx, r->rsi, r->rdi, UINT64_MAX,

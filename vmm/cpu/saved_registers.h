@@ -1,6 +1,7 @@
 // Extracts the registers that a debugger needs from a machine's saved state.
 #pragma once
 
+#include <linux/kvm.h>
 #include <sys/procfs.h>
 
 #include "base/bytes.h"
@@ -8,7 +9,8 @@
 
 struct saved_registers {
     elf_gregset_t general; // in the order of struct user_regs_struct
-    uint64_t cr3, cr4, idt_base;
+    struct kvm_regs regs;
+    struct kvm_sregs sregs;
 };
 
 // Reads vCPU `index` from a state that may be hostile. If the vCPU was running an inner guest,
