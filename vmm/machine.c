@@ -55,7 +55,7 @@ static void resume_halted(struct machine *m)
         if (d->ops->resume)
             d->ops->resume(d);
     machine_agent_resumed(m);
-    if (!m->vcpus_frozen)
+    if (!m->vcpus_frozen && !m->pause_is_due)
         vcpus_unpark(&m->vcpus);
 }
 
@@ -227,7 +227,7 @@ static struct vcpu *find_panicked(struct machine *m)
 void machine_serve_due_pause(struct machine *m)
 {
     if (!m->pause_is_due || m->state != MACHINE_RUNNING ||
-        machine_check_can_halt(m, &(struct error){0}))
+        machine_find_hanging_file(m, NSEC_PER_SEC))
         return;
     m->pause_is_due = false;
     machine_halt(m);
@@ -763,7 +763,7 @@ int machine_pause(struct machine *m, struct error *err)
     if (m->state != MACHINE_RUNNING)
         return machine_refuse(m, "pause", err);
     if (machine_check_can_halt(m, err))
-        return -EBUSY;
+        return error_prefix(err, "cannot pause");
     machine_halt(m);
     machine_lease_check(m);
     if (m->state == MACHINE_LEASE_LOST)
@@ -812,6 +812,9 @@ int machine_resume(struct machine *m, bool force, struct error *err)
             return rc;
         m->in_doubt = false;
     }
+    if (m->state == MACHINE_RUNNING && m->pause_is_due)
+        return error_set(
+            err, EBUSY, "cannot resume: the guest panicked, and a disk's storage isn't responding");
     if (m->state == MACHINE_RUNNING) {
         acpi_pm_wake(m->acpi_pm);
         return 0;
@@ -836,7 +839,7 @@ int machine_reset(struct machine *m, struct error *err)
     if (m->holds)
         return error_set(err, EBUSY, "cannot reset: a migration or snapshot is in progress");
     if (machine_check_can_halt(m, err))
-        return -EBUSY;
+        return error_prefix(err, "cannot reset");
     if (m->state == MACHINE_RUNNING) {
         machine_halt(m);
         // A vCPU may have requested a machine stop just before it parked. Handle that request

@@ -590,24 +590,30 @@ json_t *machine_list_lost(struct machine *m)
 
 #define DISK_PATIENCE_NS (10 * NSEC_PER_SEC)
 
-static bool disk_is_hanging(const struct machine *m, const struct device *d)
+static bool disk_is_hanging(const struct machine *m, const struct device *d, uint64_t patience_ns)
 {
     // Requests that ferry held back during a pause weren't waiting for the storage.
-    const uint64_t since_ns = MAX(virtio_device_oldest_request(d), m->resumed_ns);
+    const uint64_t stalled_ns = virtio_device_stalled_since(d),
+                   since_ns = MAX(stalled_ns, m->resumed_ns);
     return m->state == MACHINE_RUNNING && since_ns != UINT64_MAX &&
-           since_ns + DISK_PATIENCE_NS <= clock_monotonic_ns();
+           since_ns + patience_ns <= clock_monotonic_ns();
+}
+
+const char *machine_find_hanging_file(struct machine *m, uint64_t patience_ns)
+{
+    // A halt only waits a limited time for a disk that has a server.
+    for (struct device *d = m->devices; d; d = d->next)
+        if (disk_is_hanging(m, d, patience_ns) && !find_connection(m, d))
+            return d->id;
+    return NULL;
 }
 
 int machine_check_can_halt(struct machine *m, struct error *err)
 {
-    // A halt only waits a limited time for a disk that has a server.
-    for (struct device *d = m->devices; d; d = d->next)
-        if (disk_is_hanging(m, d) && !find_connection(m, d))
-            return error_set(err, EBUSY,
-                             "the machine can't be paused or reset while the storage for %s isn't "
-                             "responding. Try again once it recovers",
-                             d->id);
-    return 0;
+    const char *id = machine_find_hanging_file(m, DISK_PATIENCE_NS);
+    return id ? error_set(err, EBUSY,
+                          "the storage for %s isn't responding. Try again once it recovers", id)
+              : 0;
 }
 
 void machine_describe_disk_problems(struct machine *m, char *text, size_t size)
@@ -619,7 +625,7 @@ void machine_describe_disk_problems(struct machine *m, char *text, size_t size)
         const int error = virtio_blk_lasting_error(d, clock_monotonic_ns(), DISK_PATIENCE_NS);
         if (error)
             text_list_add(text, size, "; ", "%s is failing: %s", d->id, strerror(error));
-        else if (disk_is_hanging(m, d))
+        else if (disk_is_hanging(m, d, DISK_PATIENCE_NS))
             text_list_add(text, size, "; ", "%s is hanging: its storage is not responding", d->id);
     }
 }

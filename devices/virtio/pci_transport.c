@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/eventfd.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/clock.h"
@@ -682,6 +683,15 @@ uint64_t virtio_device_oldest_request(const struct device *device)
 {
     struct virtio_device *d = virtio_device_is(device) ? transport_from_device(device) : NULL;
     return d && d->ops->oldest_request ? d->ops->oldest_request(d) : UINT64_MAX;
+}
+
+uint64_t virtio_device_stalled_since(const struct device *device)
+{
+    const uint64_t oldest = virtio_device_oldest_request(device);
+    if (oldest == UINT64_MAX)
+        return oldest;
+    const uint64_t completed = transport_from_device(device)->slow_completion_ns;
+    return MAX(oldest, completed);
 }
 
 uint8_t virtio_device_slot(const struct device *device)

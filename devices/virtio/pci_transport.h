@@ -132,6 +132,7 @@ struct virtio_device {
     bool holding; // since it was stopped: requests are held (devices/block/block_backend.h)
     bool bar_is_mapped;
     uint64_t bar_address;
+    _Atomic uint64_t slow_completion_ns; // when a request that took a second or more last completed
     struct log_limit doorbell_log_limit;
 
     _Atomic uint8_t status;

@@ -40,6 +40,9 @@ bool virtio_device_has_ring_in(const struct device *device, uint64_t gpa, uint64
 // When the oldest request that's waiting for storage arrived, in ns of CLOCK_MONOTONIC, or
 // UINT64_MAX if there is none. Any thread, even while the I/O thread hangs.
 uint64_t virtio_device_oldest_request(const struct device *device);
+// Like virtio_device_oldest_request(), but the time restarts whenever a slow request completes, so
+// storage that is working through a long queue doesn't count as stalled.
+uint64_t virtio_device_stalled_since(const struct device *device);
 // Its PCI slot and the thread that serves its queues.
 uint8_t virtio_device_slot(const struct device *device);
 struct io_thread *virtio_device_thread(const struct device *device);

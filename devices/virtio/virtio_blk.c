@@ -234,8 +234,10 @@ static void blk_report(struct virtio_blk *blk, struct blk_request *r, int result
 {
     r->block.result = result;
     blk->bytes_in_flight -= r->weight;
-    latency_record(&blk->latencies[latency_kind(r->type)], clock_monotonic_ns() - r->started,
-                   r->weight);
+    const uint64_t now = clock_monotonic_ns(), latency_ns = now - r->started;
+    latency_record(&blk->latencies[latency_kind(r->type)], latency_ns, r->weight);
+    if (latency_ns >= NSEC_PER_SEC)
+        blk->virtio.slow_completion_ns = now;
     if (blk_is_failure(result))
         note_error(blk, &r->block);
     blk_finish(blk, r,

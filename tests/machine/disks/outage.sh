@@ -3,10 +3,10 @@
 # A machine reports storage that fails or hangs, and can be restarted after a remount.
 . tests/lib/machine.sh
 [ -w /dev/fuse ] || skip_all "storage outages" "no permission to open /dev/fuse"
-mkdir "$work/real" "$work/fails" "$work/hangs" "$work/copied" "$work/copy"
+mkdir "$work/real" "$work/fails" "$work/hangs" "$work/slow" "$work/copied" "$work/copy"
 
-serve() { # DIRECTORY
-    env -u LD_PRELOAD bindfs -f "$work/real" "$work/$1" &
+serve() { # DIRECTORY [OPTION]
+    env -u LD_PRELOAD bindfs -f ${2:+"$2"} "$work/real" "$work/$1" &
     server=$!
     at_exit "kill -KILL $server 2>/dev/null; umount -l $work/$1 2>/dev/null"
     await mountpoint -q "$work/$1"
@@ -17,6 +17,10 @@ guest_does() { echo "tag=1 $2" | socat - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/$1/con
 guest_writes() { guest_does "$1" "do=write disk=disk0 at=8 count=8 value=7"; }
 ps_shows() { ferry ps | grep -q "$1"; }
 
+serve slow --write-rate=200k
+slow_server=$server
+require "a guest keeps a slow server's queue full" run slow "blk mode=bench op=write block=64k depth=64 size=8M seconds=1000" \
+    --disk "$work/slow/slow.raw,size=8M"
 serve fails
 require "a machine has its disk on a file server" boot fails
 failing_server=$server
@@ -28,14 +32,18 @@ guest_writes fails
 guest_does hangs "do=submit disk=disk0"
 check "ps reports failed writes with their cause" await ps_shows "^fails .*disk0 is failing: ."
 check "and a hanging write" await ps_shows "^hangs .*disk0 is hanging"
-says "so does info" 0 "*disk0 is hanging*" timeout 60 ferry info hangs
-says "and why" 0 "*disk0 is failing*" ferry why fails
+check "but not slow storage" eval 'ps_shows "^slow .*running" && not ps_shows "^slow .*hanging"'
+kill -KILL "$slow_server"
+ferry kill slow >/dev/null 2>&1
+says "info reports the hang too" 0 "*disk0 is hanging*" timeout 60 ferry info hangs
+says "and why reports the failure" 0 "*disk0 is failing*" ferry why fails
 says "a pause is rejected instead of blocking the machine" 1 "*storage for disk0 isn't responding*" timeout 60 ferry pause hangs
 says "so is a reset" 1 "*storage for disk0 isn't responding*" timeout 60 ferry reset hangs
 says "and a snapshot" 1 "*storage for disk0 isn't responding*" timeout 60 ferry snapshot hangs --file "$work/stuck"
 guest_does hangs do=panic
 require "the guest panics" await eval 'ferry logs --vmm hangs | grep -q panicked'
 check "and can still be dumped" timeout 60 ferry dump hangs "$work/core"
+says "but not resumed" 1 "*panicked*" ferry resume hangs
 invariant "its vCPUs stay stopped" test "$(ferry logs hangs | grep -c " done")" = 1
 kill -CONT "$server"
 check "the machine is paused once its write completes" await is_state hangs paused
