@@ -30,10 +30,19 @@ static void core_file_add_note(struct byte_writer *notes, const char *name, uint
 static void core_file_add_vcpu(struct byte_writer *notes, const struct saved_registers *vcpu,
                                pid_t pid)
 {
+    const struct kvm_regs *r = &vcpu->regs;
+    const struct kvm_sregs *s = &vcpu->sregs;
+    // clang-format off
+    const elf_gregset_t general = { // in the order of struct user_regs_struct
+        r->r15, r->r14, r->r13, r->r12, r->rbp, r->rbx, r->r11, r->r10, r->r9, r->r8,
+        r->rax, r->rcx, r->rdx, r->rsi, r->rdi, UINT64_MAX,
+        r->rip, s->cs.selector, r->rflags, r->rsp, s->ss.selector, s->fs.base, s->gs.base,
+        s->ds.selector, s->es.selector, s->fs.selector, s->gs.selector};
+    // clang-format on
     struct elf_prstatus status;
     memset(&status, 0, sizeof(status));
     status.pr_pid = pid;
-    memcpy(status.pr_reg, vcpu->general, sizeof(vcpu->general));
+    memcpy(status.pr_reg, general, sizeof(general));
     core_file_add_note(notes, "CORE", NT_PRSTATUS, &status, sizeof(status));
 }
 

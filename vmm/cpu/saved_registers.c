@@ -34,17 +34,7 @@ int saved_registers_read(struct byte_reader state, unsigned index,
     int result = machine_state_read_vcpu(state, index, &vcpu, err);
     if (result > 0 && nested_is_in_guest(vcpu.nested))
         result = saved_registers_leave_inner_guest(&vcpu, index, err) ?: 1;
-    const struct kvm_regs *r = &vcpu.regs;
-    const struct kvm_sregs *s = &vcpu.sregs;
-    // clang-format off
-    *registers = (struct saved_registers){
-        .regs = *r, .sregs = *s,
-        .general = {
-            r->r15, r->r14, r->r13, r->r12, r->rbp, r->rbx, r->r11, r->r10, r->r9, r->r8,
-            r->rax, r->rcx, r->rdx, r->rsi, r->rdi, UINT64_MAX,
-            r->rip, s->cs.selector, r->rflags, r->rsp, s->ss.selector, s->fs.base, s->gs.base,
-            s->ds.selector, s->es.selector, s->fs.selector, s->gs.selector}};
-    // clang-format on
+    *registers = (struct saved_registers){vcpu.regs, vcpu.sregs};
     vcpu_state_free(&vcpu);
     return result;
 }

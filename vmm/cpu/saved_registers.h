@@ -2,13 +2,11 @@
 #pragma once
 
 #include <linux/kvm.h>
-#include <sys/procfs.h>
 
 #include "base/bytes.h"
 #include "base/error.h"
 
 struct saved_registers {
-    elf_gregset_t general; // in the order of struct user_regs_struct
     struct kvm_regs regs;
     struct kvm_sregs sregs;
 };
