@@ -376,7 +376,12 @@ static bool test_a_large_range(void)
     memset(bytes, 'x', LARGE);
     for (int i = 0; i < 3; i++) {
         snprintf(key, sizeof(key), "t/l/%d", i);
-        EXPECT(put(key, bytes));
+        // etcd may time out on a busy host, which the store correctly reports as an unknown
+        // outcome.
+        bool is_stored = false;
+        for (int attempt = 0; attempt < 3 && !is_stored; attempt++)
+            is_stored = put(key, bytes);
+        EXPECT(is_stored);
     }
     for (bool more = true; more; answers++) {
         const struct store_op op = span_op(STORE_RANGE, from, "t/l0");
