@@ -261,9 +261,12 @@ const struct api_method_entry api_methods[] = {
      .path = "/v1/hosts/{host}/disks",
      .summary = "Lists and checks the disks that a host can access, including old copies and "
                 "detached disks.",
-     PARAMS(HOST, {"file", API_STRING,
-                   "only this host file, if a cluster machine refers to it by any path", OPTIONAL,
-                   .min = 1}),
+     PARAMS(
+         HOST,
+         {"file", API_STRING, "only this host file, if a cluster machine refers to it by any path",
+          OPTIONAL, .min = 1},
+         {"name", API_STRING, "only this machine's writable disks. Their other users aren't listed",
+          OPTIONAL, .min = 1, .max = RECORD_NAME_SIZE - 1}),
      RESULT({"disks", API_OBJECTS, "", .fields = disk_file_fields},
             {"problems", API_STRINGS, "problems that affect whole pools"})},
     {"disk.probe", METHOD(api_disk_probe), API_OPERATOR, .slow = true, .reads = true,

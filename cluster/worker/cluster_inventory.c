@@ -434,8 +434,8 @@ static void finding_check_current(const struct finding *f, struct error *problem
 {
     const struct disk_config disk = {.path = (char *)f->file,
                                      .number = (unsigned)json_field_number(f->use, "number")};
-    const bool is_new = json_field_flag(f->use, "new");
-    const struct disk_slot slot = {.number = disk.number, .is_new = is_new};
+    const struct disk_slot slot = {.number = disk.number, .is_new = json_field_flag(f->use, "new")};
+    const char *base = json_field_text(f->use, "base_file");
     if (f->is_missing)
         error_set(problem, ENOENT, "the file is missing. Check that its file system is mounted");
     else if (!json_field_flag(f->use, "writes") || !finding_is_file(f))
@@ -448,8 +448,10 @@ static void finding_check_current(const struct finding *f, struct error *problem
                   : f->evidence.copy
                       ? "the file is a leftover copy from a migration"
                       : "its '.epoch' file is missing, is corrupt or belongs to another machine");
-    else if (!block_overlay_check_base(f->file, json_field_text(f->use, "base_file"), problem))
-        managed_disk_check(&disk, &f->expected, is_new, problem);
+    else if (pool_name_length(json_field_text(f->use, "base")) && !base[0])
+        error_set(problem, ENOENT, "this host doesn't have the pool with its base image");
+    else if (!block_overlay_check_base(f->file, base, problem))
+        managed_disk_check(&disk, &f->expected, slot.is_new, problem);
 }
 
 static void finding_check(const struct finding *f, struct error *problem)
@@ -505,12 +507,11 @@ static void finding_check(const struct finding *f, struct error *problem)
 static void finding_describe_snapshots(const struct finding *f, json_t *object)
 {
     const struct snapshot_home home = finding_snapshot_home(f);
-    struct error ignored = {0};
-    json_auto_t *list = snapshot_list(&home, &ignored);
+    json_auto_t *list = snapshot_list(&home, &(struct error){0});
     uint64_t bytes = 0;
     for (size_t i = 0; i < json_array_size(list); i++)
         bytes += json_field_number(json_array_get(list, i), "bytes");
-    json_object_set_new(object, "snapshots", snapshot_list_names(&home, &ignored));
+    json_object_set_new(object, "snapshots", snapshot_list_names(&home, &(struct error){0}));
     json_object_set_new(object, "size_bytes", json_integer((json_int_t)bytes));
     json_object_set_new(object, "stored_bytes", json_integer((json_int_t)bytes));
     if (f->machine)

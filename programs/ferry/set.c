@@ -89,7 +89,8 @@ static const struct option_spec options[] = {
                    set_options_add_net),
     OPTIONS_MACHINE_SPECIAL_WITH(
         struct set_options, added,
-        ". With --remove, unplug the disk or NIC without asking the guest; unwritten data is lost"),
+        ". With --remove, unplug the disk or NIC without asking the guest; unwritten data is lost. "
+        "With --replica, discard a replica that may be a disk's only copy"),
     CALL_OPTION("disk-size", "[+]SIZE", set_options_grow_root,
                 "Grow the root disk (disk0) to SIZE, or by +SIZE"),
     CALL_OPTION("unpublish", "[ADDRESS:]PORT[/udp]", set_options_close_port,

@@ -76,9 +76,9 @@ require "the original file still works" eval 'mv "$work/original" "$work/ssd1/$d
 mv "$work/ssd1/testguest.elf" "$work/kernel" # which doesn't stop the updates
 require "the disk is replaced a third time" replace_disk
 mv "$work/kernel" "$work/ssd1/testguest.elf"
-says "the replica can't be turned off while it may be the only copy" 1 "*would lose data*" on 3 set db --replica off
+says "the replica can't be turned off while it may be the only copy" 1 "*only copy of disk1*--from-replica*" on 3 set db --replica off
 says "stopping the machine points to the replica" 1 "*--from-replica*would lose data*" on 3 stop db
-turns_off() { quiet on 3 cluster api vm.rules name=db replica=off && await test ! -e "$work/ssd2/$disk.epoch"; }
+turns_off() { quiet on 3 cluster api vm.rules name=db replica=off force=true && await test ! -e "$work/ssd2/$disk.epoch"; }
 require "the API turns replication off" turns_off
 invariant "which keeps the only copy too" has_kept_records
 require "it's turned on and off again" eval 'quiet on 3 set db --replica h2 && await replica_is db current h2 && await is_only_copy && turns_off'
@@ -187,7 +187,7 @@ check "the loss of its map is reported" await status_warns "'thin'.*thin.img.map
 invariant "and doesn't damage the replica" cmp "$work/ssd1/base.img" "$work/ssd2/thin.img"
 says "or produce an incomplete snapshot" 1 "*thin.img.map*" on 3 snapshot thin broken
 says "disk check reports the missing map" 1 "*thin/disk0 on h1: *thin.img.map*" on 3 disk check --cluster
-quiet on 3 set thin --replica off && quiet on 3 vm rm thin --yes --wait
+quiet on 3 set thin --replica off --force && quiet on 3 vm rm thin --yes --wait
 
 # ---- UEFI variables ----
 if [ -e /usr/share/OVMF/OVMF_CODE_4M.fd ]; then # the machine stays stopped, so the firmware doesn't run

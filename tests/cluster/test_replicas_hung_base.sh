@@ -16,8 +16,10 @@ for i in 1 2; do echo "--host-pool nas=$work/nas" >>"$work/facts$i"; done
 require "two hosts and a witness form a cluster" replica_hosts_start
 require "an overlay has its base on a file server" eval 'create_writer db "" --replica h2 --disk ssd:thin.img,base=nas:base.img &&
     await replica_is db current h2'
+require "another machine doesn't use that server" eval 'create_writer mail "" --replica h2 && await replica_is mail current h2'
 kill -STOP "$server"
+check "its replica can be turned off while the server hangs" quiet on 3 set mail --replica off
 power_off 1
-check "the machine fails over while that server hangs" await runs_on db h2
+check "the first machine fails over" await runs_on db h2
 invariant "with the base's contents" cmp "$work/exported/base.img" "$work/ssd2/thin.img"
 finish

@@ -23,7 +23,7 @@ check "and the replica receives it" await eval 'test -e "$work/ssd2/late.img" &&
 require "the machine stops" eval 'quiet on 3 stop db && await replica_is db exact h2'
 mv "$work/ssd1/$disk" "$work/original" && truncate -s 8M "$work/ssd1/$disk"
 is_dropped() { host_store get "ferry/owners/$(machine_field db uuid 3)" | jq -e '(.replica.host // "") == ""'; }
-says "a replaced disk keeps the replica from being turned off" 1 "*only copy*disk0 was replaced*--force*" on 3 set db --replica off
+says "the replica of a replaced disk can't be turned off" 1 "*only copy*disk0 was replaced*--force*" on 3 set db --replica off
 require "with --force, it's turned off and on" eval 'quiet on 3 set db --replica off --force && await is_dropped && quiet on 3 set db --replica h2'
 check "a disk that was replaced in between is reported" await status_warns "'db'.*disk0 was replaced" 3
 check "and doesn't overwrite the replica" cmp "$work/original" "$work/ssd2/$disk"
@@ -43,7 +43,7 @@ kept=$(machine_field cold 'description.disks[1].path[4:]' 3)
 says "a replica's image can't be deleted" 1 "*Turn off its replica first*" on 3 disk rm --host h2 ssd:doomed.img
 rm "$work/ssd1/doomed.img" && echo other >"$work/ssd1/golden.img"
 says "disk check reports an overlay whose base was overwritten" 1 "*cold/disk3 on h1: *golden.img*changed size*" on 3 disk check --cluster
-says "so the stopped machine's replica can't be turned off" 1 "*only copy*disk[23] on host 'h1'*--force*" on 3 set cold --replica off
+says "so the stopped machine's replica can't be turned off" 1 "*only copy of disk2*host 'h1'*--force*" on 3 set cold --replica off
 quiet on 3 set cold --remove disk1 --remove disk2 --remove disk3 2>/dev/null
 check "detaching a disk that the holder has lost keeps the replica's copy" await eval 'test -s "$work"/ssd2/doomed.img.lost-*[0-9]'
 check "as does detaching an overlay whose base is lost" await eval 'cmp "$work/ssd1/base.img" "$work"/ssd2/orphan.img.lost-*[0-9]'
@@ -129,7 +129,7 @@ require "its base is renamed, and it discards and writes blocks" eval 'await sta
     guest_does do=discard disk=disk0 at=0 count=2048 value=0 && guest_does do=write disk=disk0 at=8 count=8 value=7'
 check "the write is replicated" await cmp -i 4096 -n 4096 "$work/ssd1/trim.img" "$work/ssd2/trim.img"
 invariant "and the other blocks are intact" cmp -i 8192 "$work/ssd1/base.img" "$work/ssd2/trim.img"
-says "the disk can't grow without its base" 1 "*base image is missing*" on 3 set trim --disk disk0,size=4M
+says "the disk can't grow without its base" 1 "*cannot grow*disk0*moving.img*" on 3 set trim --disk disk0,size=4M
 mv "$work/ssd1/moved.img" "$work/ssd1/moving.img" && echo other >>"$work/ssd1/moving.img"
 check "but a modified base stops replication" await replica_is trim behind h2
 check "and the status names it" await status_warns "trim.*modified.*'moving.img'. Restore the original" 3

@@ -18,16 +18,29 @@
 #include "vmm/config/machine_spec.h"
 #include "vmm/runtime_dir.h"
 
+// Limits the task to the writable disks, so that other storage can't delay it.
+static void api_disks_narrow_task(json_t *task)
+{
+    json_t *uses = json_object_get(task, "uses");
+    for (size_t i = json_array_size(uses); i-- > 0;)
+        if (!json_field_flag(json_array_get(uses, i), "writes"))
+            json_array_remove(uses, i);
+    json_object_del(task, "pools");
+}
+
 static int api_disks_ask_worker(struct api_call *call, const struct host_entry *host,
                                 const char *action)
 {
     json_auto_t *facts = networks_facts_of(host);
     const bool is_probe = strcmp(action, "probe") == 0;
-    // Whoever asks for the users of one file knows the host's own machines.
-    const char *runtime_dir = api_text(call, "file") || is_probe ? "" : call->api->dir->path;
+    // The host's own machines only matter for a complete list.
+    const char *runtime_dir =
+        api_text(call, "file") || api_text(call, "name") || is_probe ? "" : call->api->dir->path;
     json_auto_t *task = disk_users_describe(&call->view, call->api->host, facts, runtime_dir);
     if (json_object_set_new(task, "action", json_string(action)) != 0)
         return error_set(&call->err, ENOMEM, "out of memory");
+    if (api_text(call, "name"))
+        api_disks_narrow_task(task);
     if (is_probe) {
         // A client host can't vouch for paths outside what this host offers to operators.
         const char *origins = call->caller->is_client_host ? "{}" : api_text(call, "origins");
@@ -78,7 +91,9 @@ static int api_disks_call(struct api_call *call, const char *action)
 {
     const char *name = api_text(call, "host");
     const bool is_here = strcmp(name, call->api->host) == 0;
-    int r = is_here && strcmp(action, "probe") != 0 ? api_read(call) : api_read_hosts(call);
+    int r = !is_here || strcmp(action, "probe") == 0 ? api_read_hosts(call)
+            : api_text(call, "name")                 ? api_read_machine_and_hosts(call)
+                                                     : api_read(call);
     const struct host_entry *host = r ? NULL : record_view_host(&call->view, name);
     if (!host || (is_here && !host->host.mod))
         return r ? r : api_refuse_host(call, name);

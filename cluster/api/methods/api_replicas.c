@@ -5,7 +5,6 @@
 #include <stdio.h>
 #include <sys/param.h>
 
-#include "base/files/path_prefix.h"
 #include "base/json_fields.h"
 #include "base/text/shell.h"
 #include "base/units.h"
@@ -93,38 +92,45 @@ int api_replicas_check(struct api_call *call, const struct machine_entry *entry,
     return r;
 }
 
-// Asks the holder about the machine's writable disks, or only about the disk `id`. Returns 0,
-// -ESTALE if one is lost or damaged, or another -errno if the holder can't tell. *why receives the
-// message.
+// Asks the holder about the machine's writable disks, or only about the disk `id`. Fails if one
+// is lost or damaged, or if the holder can't tell.
 static int api_replicas_check_holder(struct api_call *call, const struct machine_entry *entry,
-                                     const char *id, struct error *why)
+                                     const char *id)
 {
     const char *holder = entry->owner.holder.host;
+    auto_spec struct machine_spec spec = {0};
     json_auto_t *result = NULL;
-    const json_t *disk;
-    char machine[RECORD_NAME_SIZE];
-    size_t i;
-    const int r = api_step(call, "disk.list", json_pack("{s:s}", "host", holder), &result);
-    *why = call->err;
-    call->err = (struct error){0};
-    record_name_of(entry->machine.tenant, entry->machine.name, machine);
-    json_array_foreach (json_object_get(result, "disks"), i, disk) {
-        const char *found = path_strip_directory(json_field_text(disk, "name"), machine),
-                   *problem = json_field_text(disk, "problem");
-        const char *advice = strstr(problem, ". ") ?: strchr(problem, 0);
-        if (found && problem[0] && (!id || strcmp(found, id) == 0) &&
-            strcmp(json_field_text(disk, "state"), "current") == 0 &&
-            !json_field_flag(disk, "read_only"))
-            return error_set(why, ESTALE, "%s on host '%s' is unusable (%.*s)", found, holder,
-                             (int)(advice - problem), problem);
+    char machine[RECORD_NAME_SIZE], name[RECORD_NAME_SIZE + DEVICE_ID_SIZE];
+    if (api_step(call, "disk.list", json_pack("{s:s, s:s}", "host", holder, "name", entry->uuid),
+                 &result)) {
+        const struct error why = call->err;
+        return api_refuse(call, EBUSY, "host '%s' couldn't check the machine's disks (%s)", holder,
+                          why.message);
     }
-    return r;
+    record_name_of(entry->machine.tenant, entry->machine.name, machine);
+    machine_spec_parse(&spec, entry->machine.config_text, NULL);
+    for (unsigned i = 0; i < spec.config.disk_count; i++) {
+        const char *disk = DISK_ID(spec.config.disks[i].number);
+        if (spec.config.disks[i].read_only || entry->owner.new_disks >> i & 1 ||
+            (id && strcmp(disk, id) != 0))
+            continue;
+        snprintf(name, sizeof(name), "%s/%s", machine, disk);
+        const json_t *found = json_list_find(json_object_get(result, "disks"), "name", name);
+        const char *problem = found ? json_field_text(found, "problem") : "its pool is missing";
+        const char *advice = strstr(problem, ". ") ?: strchr(problem, 0);
+        if (problem[0])
+            return error_refuse(&call->err, "wrong-state", ESTALE,
+                                "the replica may have the only copy of %s, which is unusable on "
+                                "host '%s' (%.*s). To recover the disk, run `ferry start %s "
+                                "--from-replica` once the machine has stopped",
+                                disk, holder, (int)(advice - problem), problem, machine);
+    }
+    return 0;
 }
 
 int api_replicas_check_removal(struct api_call *call)
 {
     const char *setting = api_text(call, "replica");
-    struct error why = {0};
     if (!setting || strcmp(setting, REPLICA_AUTO) == 0 || json_field_flag(call->params, "force"))
         return 0;
     const struct machine_entry *entry =
@@ -132,29 +138,21 @@ int api_replicas_check_removal(struct api_call *call)
     if (!entry)
         return -call->err.code;
     const struct owner_record *owner = &entry->owner;
-    // In the last two cases, the manager keeps the replica anyway.
+    // In the last two cases, the replica is kept until a start has claimed the machine's disks.
     if (!replica_may_exist(&call->view, entry) || strcmp(setting, owner->replica.host) == 0 ||
         owner->restored || replica_holder_is_lost(&call->view, owner) ||
-        api_replicas_check_holder(call, entry, NULL, &why) == 0)
+        api_replicas_check_holder(call, entry, NULL) == 0)
         return 0;
-    return api_refuse(call, EBUSY,
-                      "cannot remove the replica of '%s' because it may be the only copy of the "
-                      "data: %s. To recover, run `ferry start %s --from-replica` once the machine "
-                      "has stopped. To discard the replica anyway, pass --force",
-                      entry->machine.name, why.message, entry->machine.name);
+    error_append(&call->err, "To discard the replica anyway, pass --force");
+    return error_prefix(&call->err, "cannot change the replica of '%s'", entry->machine.name);
 }
 
 int api_replicas_check_growth(struct api_call *call, const struct machine_entry *entry,
                               const char *id)
 {
-    if (!replica_may_exist(&call->view, entry) ||
-        api_replicas_check_holder(call, entry, id, &(struct error){0}) != -ESTALE)
-        return 0;
-    return api_refuse(
-        call, EBUSY,
-        "the disk's file or base image is missing or damaged, so its replica couldn't "
-        "catch up. For details, run: ferry info %s",
-        entry->machine.name);
+    return replica_may_exist(&call->view, entry) && api_replicas_check_holder(call, entry, id)
+               ? error_prefix(&call->err, "cannot grow a replicated disk")
+               : 0;
 }
 
 int api_replicas_check_deletion(struct api_call *call, const struct machine_entry *entry,
