@@ -128,6 +128,10 @@ static bool running_disks_is_lost(const struct open_files *files, const char *pa
     struct stat st;
     if (*path != '/' || strncmp(path, "/proc/", 6) == 0 || strncmp(path, "/dev/fd/", 8) == 0)
         return false;
+    // Only ask the storage if in doubt, because it may hang.
+    for (size_t i = 0; i < files->count; i++)
+        if (files->list[i].name && strcmp(files->list[i].name, path) == 0)
+            return false;
     return stat(path, &st) != 0 || (S_ISREG(st.st_mode) && !open_files_have(files, &st));
 }
 
@@ -346,13 +350,10 @@ int running_disks_check_same_files(const struct runtime_dir *dir, const char *na
     return 0;
 }
 
-// Whether another file is at this path. The storage is only asked in doubt, because it may hang.
+// Whether another file is at this path.
 static bool running_disks_is_displaced(const struct open_files *files, const char *path)
 {
-    for (size_t i = 0; i < files->count; i++)
-        if (files->list[i].name && strcmp(files->list[i].name, path) == 0)
-            return false;
-    return files->count && access(path, F_OK) == 0 && running_disks_is_lost(files, path) &&
+    return files->count && running_disks_is_lost(files, path) && access(path, F_OK) == 0 &&
            !running_disks_is_remounted(files, path);
 }
 

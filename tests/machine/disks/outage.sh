@@ -12,10 +12,14 @@ serve() { # DIRECTORY [OPTION]
     await mountpoint -q "$work/$1"
 }
 has_logged() { ferry logs "$1" | grep -q "$2"; }
-boot() { run "$1" disks --on-panic pause --disk "$work/$1/$1.raw,size=1M" && await has_logged "$1" "disks ready"; }
+boot() { # NAME [OPTION...]
+    local name=$1
+    shift
+    run "$name" disks --on-panic pause --disk "$work/$name/$name.raw,size=1M" "$@" && await has_logged "$name" "disks ready"
+}
 guest_does() { echo "tag=1 $2" | socat - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/$1/console.sock" >/dev/null; }
 guest_writes() { guest_does "$1" "do=write disk=disk0 at=8 count=8 value=7"; }
-ps_shows() { ferry ps | grep -q "$1"; }
+ps_shows() { timeout 60 ferry ps | grep -q "$1"; }
 
 serve slow --write-rate=200k
 slow_server=$server
@@ -25,7 +29,9 @@ serve fails
 require "a machine has its disk on a file server" boot fails
 failing_server=$server
 serve hangs
-require "another one uses a second server" boot hangs
+echo unused >"$work/initrd"
+require "another one uses a second server" boot hangs --initrd "$work/initrd"
+rm "$work/initrd" # like a dump's temporary file, this must not make `ferry ps` access the disk
 kill -KILL "$failing_server"
 kill -STOP "$server"
 guest_writes fails
