@@ -34,6 +34,11 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
             "file '%s' on the destination belongs to another machine. Choose a different host, or "
             "use `ferry disk ls` to check whether the file is still needed",
             basename(disk->path));
+    if (expected.is_replica && found.copy == DISK_COPY_REPLICA && found.label.is_only_copy)
+        return error_set(err, EEXIST,
+                         "the replica has the only complete copy of disk%u. Restore the disk's "
+                         "files, or stop the machine and start it with --from-replica",
+                         disk->number);
     expected.is_replica = false; // the arriving disk replaces a replica like any old copy
     expected.record.list = (struct recorded_disks){
         .count = disk_identity_is_set(&disk->identity),

@@ -129,6 +129,7 @@ require "its base is renamed, and it discards and writes blocks" eval 'await sta
     guest_does do=discard disk=disk0 at=0 count=2048 value=0 && guest_does do=write disk=disk0 at=8 count=8 value=7'
 check "the write is replicated" await cmp -i 4096 -n 4096 "$work/ssd1/trim.img" "$work/ssd2/trim.img"
 invariant "and the other blocks are intact" cmp -i 8192 "$work/ssd1/base.img" "$work/ssd2/trim.img"
+says "a migration doesn't suggest renaming the only complete copy" 1 "*only complete copy of disk0*--from-replica*" on 3 migrate trim h2
 says "the disk can't grow without its base" 1 "*cannot grow*disk0*moving.img*" on 3 set trim --disk disk0,size=4M
 mv "$work/ssd1/moved.img" "$work/ssd1/moving.img" && echo other >>"$work/ssd1/moving.img"
 check "but a modified base stops replication" await replica_is trim behind h2
