@@ -227,7 +227,7 @@ static struct vcpu *find_panicked(struct machine *m)
 void machine_serve_due_pause(struct machine *m)
 {
     if (!m->pause_is_due || m->state != MACHINE_RUNNING ||
-        machine_find_hanging_file(m, NSEC_PER_SEC))
+        machine_check_can_halt(m, &(struct error){0}))
         return;
     m->pause_is_due = false;
     machine_halt(m);
@@ -587,11 +587,15 @@ static void machine_park_and_serve(struct machine *m)
 int machine_freeze(struct machine *m, bool *was_running, struct error *err)
 {
     serve_requests(m);
-    if (machine_check_can_halt(m, err) || (m->space && machine_resume(m, false, err) < 0))
+    if (m->space && machine_resume(m, false, err) < 0)
         return -err->code;
     machine_park_and_serve(m);
     if (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED)
         return machine_refuse(m, "freeze", err);
+    if (machine_check_can_halt(m, err)) {
+        machine_unpark_vcpus(m);
+        return -EBUSY;
+    }
     *was_running = m->state == MACHINE_RUNNING;
     if (*was_running) {
         machine_halt(m);
@@ -764,6 +768,7 @@ int machine_pause(struct machine *m, struct error *err)
         return machine_refuse(m, "pause", err);
     if (machine_check_can_halt(m, err))
         return error_prefix(err, "cannot pause");
+    m->pause_is_due = false;
     machine_halt(m);
     machine_lease_check(m);
     if (m->state == MACHINE_LEASE_LOST)

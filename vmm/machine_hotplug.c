@@ -599,21 +599,17 @@ static bool disk_is_hanging(const struct machine *m, const struct device *d, uin
            since_ns + patience_ns <= clock_monotonic_ns();
 }
 
-const char *machine_find_hanging_file(struct machine *m, uint64_t patience_ns)
+int machine_check_can_halt(struct machine *m, struct error *err)
 {
+    // A panicked guest loses nothing if its pause is postponed.
+    const uint64_t patience_ns = m->pause_is_due ? NSEC_PER_SEC : DISK_PATIENCE_NS;
     // A halt only waits a limited time for a disk that has a server.
     for (struct device *d = m->devices; d; d = d->next)
         if (disk_is_hanging(m, d, patience_ns) && !find_connection(m, d))
-            return d->id;
-    return NULL;
-}
-
-int machine_check_can_halt(struct machine *m, struct error *err)
-{
-    const char *id = machine_find_hanging_file(m, DISK_PATIENCE_NS);
-    return id ? error_set(err, EBUSY,
-                          "the storage for %s isn't responding. Try again once it recovers", id)
-              : 0;
+            return error_set(err, EBUSY,
+                             "the storage for %s isn't responding. Try again once it recovers",
+                             d->id);
+    return 0;
 }
 
 void machine_describe_disk_problems(struct machine *m, char *text, size_t size)

@@ -70,10 +70,8 @@ void machine_add_connection(struct machine *machine, struct device *device, json
 // Returns the IDs of disks and shared folders whose servers have exited. For networks this is no
 // fault: a peer may come later.
 json_t *machine_list_lost(struct machine *machine);
-// Returns the ID of a disk whose file has made no progress for this long, or NULL. A halt
-// would wait for that request, and the machine couldn't even be dumped in the meantime.
-const char *machine_find_hanging_file(struct machine *machine, uint64_t patience_ns);
-// Returns -EBUSY with a message if there is such a disk that the status reports as hanging.
+// Returns -EBUSY with a message if a disk's file is hanging. A halt would block the main thread
+// until the storage responds, and the machine couldn't even be dumped in the meantime.
 int machine_check_can_halt(struct machine *machine, struct error *err);
 // Lists the disks that are failing or hanging, with the causes, in the `size` bytes of `text`.
 // Writes "" if there are none. Never waits for an I/O thread.

@@ -130,7 +130,8 @@ static bool running_disks_is_lost(const struct open_files *files, const char *pa
         return false;
     // Only ask the storage if in doubt, because it may hang.
     for (size_t i = 0; i < files->count; i++)
-        if (files->list[i].name && strcmp(files->list[i].name, path) == 0)
+        if (!files->list[i].former_path && files->list[i].name &&
+            strcmp(files->list[i].name, path) == 0)
             return false;
     return stat(path, &st) != 0 || (S_ISREG(st.st_mode) && !open_files_have(files, &st));
 }

@@ -125,7 +125,7 @@ static int restore_check_replica(const struct restoring *restoring)
     return api_refuse(call, EBUSY,
                       "cannot restore '%s': its replica on host '%s' may have newer data. To "
                       "use the replica, run `ferry start %s --from-replica`. To discard it, "
-                      "run `ferry set %s --replica off --force`, and then repeat this command",
+                      "run `ferry set %s --replica off`, and then repeat this command",
                       name, entry->owner.replica.host, name, name);
 }
 
