@@ -747,6 +747,10 @@ static int set_run(const struct subcommand *command, int argc, char **argv)
         return STATUS_FAILED;
     int status = options_parse_given(command, argc, argv, &o, &names, o.common.given);
     o.forces_removal = o.added.force && (o.removal_count || o.placement.replica);
+    if (status == OPTIONS_GO && o.added.force && o.removal_count && o.placement.replica)
+        status = options_usage_error(
+            command,
+            "--force is ambiguous with both --remove and --replica. Run two separate commands");
     if (status == OPTIONS_GO && set_options_are_empty(&o) && !o.restart && !set_options_rule(&o) &&
         !set_options_replicate(&o))
         status = options_usage_error(command,
@@ -786,9 +790,7 @@ static const struct short_help set_short_help[] = {
     {"disk", "FILE|ID[,OPTION]", "Add a disk, or change one: size=, bps=, iops="},
     {"net", "NETWORK|ID[,OPTION]", "Add a NIC, or change one: link=, open=, bps="},
     {"remove", NULL, "Remove a disk, NIC or shared folder"},
-    {"force", NULL,
-     "Remove a disk or NIC without asking the guest, or a replica that may be the only copy of a "
-     "disk"},
+    {"force", NULL, "Remove a disk or NIC without asking the guest"},
     {"publish", "PORT[:GUESTPORT]", "Forward a host port to the guest (repeatable)"},
     {"unpublish", "PORT", NULL},
     {"share", NULL, "Share a host directory with the guest (repeatable)"},

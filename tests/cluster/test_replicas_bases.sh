@@ -1,6 +1,7 @@
 #!/bin/sh
 # test: check kvm namespaces leases
-# A replica includes the contents of its base image, so a failover doesn't wait for the base's storage.
+# A replica includes the contents of its base image, so it's protected when the base's pool is gone, and a
+# failover doesn't wait for that pool.
 security=
 . tests/lib/hosts.sh
 . tests/lib/replicas.sh
@@ -16,6 +17,22 @@ for i in 1 2; do echo "--host-pool nas=$work/nas" >>"$work/facts$i"; done
 require "two hosts and a witness form a cluster" replica_hosts_start
 require "an overlay has its base on a file server" eval 'create_writer db "" --replica h2 --disk ssd:thin.img,base=nas:base.img &&
     await replica_is db current h2'
+
+# ---- a pool that is removed from the holder's configuration ----
+require "it's stopped" eval 'quiet on 3 stop db && await replica_is db exact h2'
+cp "$work/facts1" "$work/all-facts"
+restart_without() { grep -v "$1=" "$work/all-facts" >"$work/facts1" && ferryd_kill 1 && ferryd_start 1; } # POOL
+restart_without nas
+await eval 'on 3 disk check --cluster | grep "pool with its base"'
+says "without the base's pool, the replica is protected" 1 "*only copy of disk2*pool with its base*" on 3 set db --replica off
+restart_without ssd
+await eval '! on 3 cluster storage | grep "^h1 .*ssd:"'
+says "as it is without the disk's own pool" 1 "*only copy of disk0*pool is missing*" on 3 set db --replica off
+says "--force must apply to one thing" 2 "*ambiguous*" on 3 set db --replica off --remove disk1 --force
+restart_without nothing
+require "it starts again" eval 'await quiet on 3 start db && await replica_is db current h2'
+
+# ---- a file server that hangs ----
 require "another machine doesn't use that server" eval 'create_writer mail "" --replica h2 && await replica_is mail current h2'
 kill -STOP "$server"
 check "its replica can be turned off while the server hangs" quiet on 3 set mail --replica off

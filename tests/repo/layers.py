@@ -249,6 +249,7 @@ OTHER_FORMATS = {
     "cluster/api/backups/restore_plan.c": "nets",
     "cluster/api/methods/api_disks.c": "disks",
     "cluster/api/methods/api_networks.c": "nets",
+    "cluster/api/methods/api_replicas.c": "disks",
     "programs/ferry/cluster/cluster_disks.c": "disks",
     "programs/ferry/cluster/vm_set.c": "nets",
     "programs/ferry/migrate.c": "disks",

@@ -18,13 +18,16 @@
 #include "vmm/config/machine_spec.h"
 #include "vmm/runtime_dir.h"
 
-// Limits the task to the writable disks, so that other storage can't delay it.
-static void api_disks_narrow_task(json_t *task)
+// Limits the task to one machine's writable disks, so that other storage can't delay it.
+static void api_disks_narrow_task(json_t *task, const char *machine)
 {
     json_t *uses = json_object_get(task, "uses");
-    for (size_t i = json_array_size(uses); i-- > 0;)
-        if (!json_field_flag(json_array_get(uses, i), "writes"))
+    for (size_t i = json_array_size(uses); i-- > 0;) {
+        const json_t *use = json_array_get(uses, i);
+        if (!json_field_flag(use, "writes") ||
+            strcmp(json_field_text(use, "machine"), machine) != 0)
             json_array_remove(uses, i);
+    }
     json_object_del(task, "pools");
 }
 
@@ -39,8 +42,10 @@ static int api_disks_ask_worker(struct api_call *call, const struct host_entry *
     json_auto_t *task = disk_users_describe(&call->view, call->api->host, facts, runtime_dir);
     if (json_object_set_new(task, "action", json_string(action)) != 0)
         return error_set(&call->err, ENOMEM, "out of memory");
+    if (api_text(call, "name") && !api_find_machine(call))
+        return -call->err.code;
     if (api_text(call, "name"))
-        api_disks_narrow_task(task);
+        api_disks_narrow_task(task, call->found);
     if (is_probe) {
         // A client host can't vouch for paths outside what this host offers to operators.
         const char *origins = call->caller->is_client_host ? "{}" : api_text(call, "origins");

@@ -121,8 +121,8 @@ static int api_replicas_check_holder(struct api_call *call, const struct machine
         if (problem[0])
             return error_refuse(&call->err, "wrong-state", ESTALE,
                                 "the replica may have the only copy of %s, which is unusable on "
-                                "host '%s' (%.*s). To recover the disk, run `ferry start %s "
-                                "--from-replica` once the machine has stopped",
+                                "host '%s' (%.*s). Restore the disk's files, or stop the machine "
+                                "and run `ferry start %s --from-replica`",
                                 disk, holder, (int)(advice - problem), problem, machine);
     }
     return 0;
@@ -151,7 +151,7 @@ int api_replicas_check_growth(struct api_call *call, const struct machine_entry 
                               const char *id)
 {
     return replica_may_exist(&call->view, entry) && api_replicas_check_holder(call, entry, id)
-               ? error_prefix(&call->err, "cannot grow a replicated disk")
+               ? error_prefix(&call->err, "cannot grow %s of '%s'", id, entry->machine.name)
                : 0;
 }
 

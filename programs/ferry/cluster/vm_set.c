@@ -289,7 +289,7 @@ static int vm_set_rules(const struct set_options *o, const char *name, struct er
     placement_add_replica(&o->placement, params);
     if (o->placement.replica && o->forces_removal)
         json_object_set_new(params, "force", json_true());
-    return daemon_call(&o->common, "vm.rules", params, &result, err);
+    return daemon_call_for(&o->common, DEVICE_CALL_MS, "vm.rules", params, &result, err);
 }
 
 // ---- the command ----
