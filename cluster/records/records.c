@@ -46,9 +46,10 @@ const char *record_kind_prefix(enum record_kind kind)
     return kind_prefixes[kind];
 }
 
-void record_name_of(const char *tenant, const char *name, char out[RECORD_NAME_SIZE])
+const char *record_name_of(const char *tenant, const char *name, char out[RECORD_NAME_SIZE])
 {
     snprintf(out, RECORD_NAME_SIZE, "%s%s%s", tenant, tenant[0] ? "/" : "", name);
+    return out;
 }
 
 // Whether a record can have this name. Only names and requests can have a tenant before a slash.

@@ -769,8 +769,11 @@ enum {
 
 struct record_key record_key_of(enum record_kind kind, const char *name);
 // Writes the name of a tenant's RECORD_NAME or RECORD_OPERATION: "acme/web", or "web" without a
-// tenant.
-void record_name_of(const char *tenant, const char *name, char out[RECORD_NAME_SIZE]);
+// tenant. Returns `out`.
+const char *record_name_of(const char *tenant, const char *name, char out[RECORD_NAME_SIZE]);
+// The name by which anyone can refer to a machine record. It lasts until the end of the block.
+#define MACHINE_FULL_NAME(record)                                                                  \
+    record_name_of((record)->tenant, (record)->name, (char[RECORD_NAME_SIZE]){0})
 // Writes the store's key, with a terminating zero.
 void record_key_format(const struct record_key *key, char out[RECORD_KEY_SIZE]);
 // Returns -EINVAL if the key belongs to no known record.

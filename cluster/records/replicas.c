@@ -114,7 +114,7 @@ bool replica_assume_swap(const struct record_view *view, struct owner_record *ow
 int replica_check_reachable(const struct record_view *view, const struct machine_entry *entry,
                             struct error *err)
 {
-    const char *name = entry->machine.name, *replica = entry->owner.replica.host;
+    const char *name = MACHINE_FULL_NAME(&entry->machine), *replica = entry->owner.replica.host;
     const struct host_entry *host = record_view_host(view, replica);
     if (!entry->machine.replica[0] || !replica[0])
         return error_set(err, EBUSY, "'%s' has no replica", name);
@@ -138,7 +138,7 @@ int replica_check_stopped(const struct record_view *view, const struct machine_e
                           struct error *err)
 {
     const struct owner_record *owner = &entry->owner;
-    const char *name = entry->machine.name;
+    const char *name = MACHINE_FULL_NAME(&entry->machine);
     if (owner->offline && !record_view_owner_is_over(view, owner))
         return error_set(
             err, EBUSY,
@@ -297,7 +297,7 @@ struct verdict replica_verdict(const struct record_view *view, const struct mach
                    ? verdict_make(VERDICT_STUCK,
                                   "its replica is the only copy of its disks, because host '%s' "
                                   "was lost. To replicate them again, run: ferry start %s",
-                                  entry->owner.holder.host, entry->machine.name)
+                                  entry->owner.holder.host, MACHINE_FULL_NAME(&entry->machine))
                    : (struct verdict){0};
     }
     const char *obstacle = replica_find_obstacle(view, &entry->owner);

@@ -64,7 +64,7 @@ static struct verdict verdict_of_disks(const struct record_view *view,
                                        const struct machine_entry *entry)
 {
     const struct owner_record *owner = &entry->owner;
-    const char *holder = whereabouts_holder(owner), *name = entry->machine.name;
+    const char *holder = whereabouts_holder(owner), *name = MACHINE_FULL_NAME(&entry->machine);
     const struct host_entry *host = record_view_host(view, holder);
     const bool is_down = !host || host->status.fenced;
     const bool is_gone = !host || host->status.declared_dead;
@@ -278,7 +278,7 @@ struct verdict verdict_of_machine(const struct record_view *view, const struct m
         return verdict_make(
             VERDICT_STUCK,
             "%s. If its disks are lost, stop it and run `ferry start %s --from-replica`",
-            process.reason, entry->machine.name);
+            process.reason, MACHINE_FULL_NAME(&entry->machine));
     const struct verdict rules = verdict_of_rules(view, &entry->machine);
     if (rules.kind && verdict_is_bad(process.kind))
         return verdict_make(VERDICT_STUCK, "%s; %s", rules.reason, process.reason);

@@ -118,7 +118,7 @@ static int restore_check_replica(const struct restoring *restoring)
 {
     struct api_call *call = restoring->call;
     const struct machine_entry *entry = restoring->original;
-    const char *name = restoring->machine.name;
+    const char *name = MACHINE_FULL_NAME(&restoring->machine);
     if (!replica_may_exist(&call->view, entry))
         return 0;
     // Even a replica that is recorded as behind is usually newer than a backup.
