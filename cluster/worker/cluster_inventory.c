@@ -450,7 +450,7 @@ static void finding_check_current(const struct finding *f, struct error *problem
                       : "its '.epoch' file is missing, is corrupt or belongs to another machine");
     else if (pool_name_length(json_field_text(f->use, "base")) && !base[0])
         error_set(problem, ENOENT, "this host doesn't have the pool with its base image");
-    else if (!block_overlay_check_base(f->file, base, problem))
+    else if (!block_overlay_check_files(f->file, base, f->expected.has_replica, problem))
         managed_disk_check(&disk, &f->expected, slot.is_new, problem);
 }
 

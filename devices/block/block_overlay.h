@@ -36,6 +36,9 @@ int block_overlay_check(const char *path, uint64_t size, struct error *err);
 // Doesn't lock the image, and does nothing if `base` is NULL or "". Returns 0 or -errno with a
 // message.
 int block_overlay_check_base(const char *path, const char *base, struct error *err);
+// Like block_overlay_check_base(), but `base` can't be NULL. With `samples`, it also reads a block
+// of the image and of its base from their drives, if they have any data.
+int block_overlay_check_files(const char *path, const char *base, bool samples, struct error *err);
 // Returns -EINVAL with the message for an overlay that was named without its base.
 int block_overlay_refuse_alone(const char *path, struct error *err);
 // Writes the map of a new disk of `size` bytes, whose base is open as `base_fd`, and makes it

@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
@@ -122,6 +123,28 @@ int block_overlay_check_base(const char *path, const char *base, struct error *e
     auto_close int fd =
         block_overlay_open_base(path, base, &header, &(struct block_file_config){0}, err);
     return fd < 0 ? fd : 0;
+}
+
+// Reads the file's first block of data. The page cache would hide a failed drive, so this does
+// nothing if the file system doesn't support direct I/O.
+static int overlay_files_read_sample(const char *path, struct error *err)
+{
+    _Alignas(BLOCK_MAP_SMALLEST_BLOCK) uint8_t block[BLOCK_MAP_SMALLEST_BLOCK];
+    auto_close int fd = path_open(path, O_RDONLY | O_DIRECT | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, 0);
+    int r = MIN(fd, 0);
+    if (!r) {
+        const uint64_t at = file_range_skip_hole(fd, 0, (uint64_t)lseek(fd, 0, SEEK_END));
+        r = pread(fd, block, sizeof(block), (off_t)(at - at % sizeof(block))) < 0 ? -errno : 0;
+    }
+    return !r || r == -EINVAL ? 0 : error_set_errno(err, -r, "cannot read '%s'", path);
+}
+
+int block_overlay_check_files(const char *path, const char *base, bool samples, struct error *err)
+{
+    int r = block_overlay_check_base(path, base, err);
+    if (!r && samples && base[0] && block_overlay_find_kind(path, NULL) == BLOCK_OVERLAY_NEEDED)
+        r = overlay_files_read_sample(base, err);
+    return r || !samples ? r : overlay_files_read_sample(path, err);
 }
 
 int block_overlay_refuse_alone(const char *path, struct error *err)

@@ -27,7 +27,7 @@ await eval 'on 3 disk check --cluster | grep "pool with its base"'
 says "without the base's pool, the replica is protected" 1 "*only copy of disk2*pool with its base*" on 3 set db --replica off
 restart_without ssd
 await eval '! on 3 cluster storage | grep "^h1 .*ssd:"'
-says "as it is without the disk's own pool" 1 "*only copy of disk0*pool is missing*" on 3 set db --replica off
+says "it's also protected without the disk's own pool" 1 "*only copy of disk0*pool is missing*" on 3 set db --replica off
 says "--force must apply to one thing" 2 "*ambiguous*" on 3 set db --replica off --remove disk1 --force
 restart_without nothing
 require "it starts again" eval 'await quiet on 3 start db && await replica_is db current h2'

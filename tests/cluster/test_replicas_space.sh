@@ -38,6 +38,10 @@ invariant "with the same contents" eval 'quiet on 3 stop db && await replica_is 
 fail_drive() { # FS_IOC_SHUTDOWN
     mountpoint -q "$1" && python3 -c 'import fcntl, os, sys; fcntl.ioctl(os.open(sys.argv[1], 0), 0x8004587D, b"\2\0\0\0")' "$1"
 }
+shrink_drive() { # FILE. A concurrent write can extend the file again
+    device=$(losetup -nO NAME -j "$1") && truncate -s 4K "$1" && losetup -c "$device" &&
+        [ "$(blockdev --getsize64 "$device")" = 4096 ]
+}
 has_passed() { [ "$(records_field thin wrote wrote)" -gt "$1" ]; }
 replica_matches_overlay() {
     python3 -c 'import sys
@@ -53,12 +57,15 @@ if $has_drive; then
     cp "$work/base.img" "$work/bases1" && head -c 1M /dev/urandom >"$work/bases1/cd.iso"
     require "a guest writes to an overlay" eval 'quiet on 1 vm create thin --wait --kernel "$guest" --append "test=records pause_us=20000" \
         --memory 32M --disk ssd:thin.img,base=bases:base.img --disk ssd:10M --disk bases:cd.iso,ro --replica h2 && await replica_is thin current h2'
+    require "the base's drive returns errors, but its files are still cached" eval 'sync -f "$work/bases1" &&
+        await shrink_drive "$work/base-drive"'
+    says "the replica can't be turned off" 1 "*only copy*cannot read*base.img*" on 3 set thin --replica off
     require "the drive with its base and its ISO fails" fail_drive "$work/bases1"
     check "which the status reports" await status_warns "'thin'.*base images is missing, modified or unreadable.*--from-replica" 3
     written=$(($(records_field thin wrote wrote) + 50))
     require "the guest keeps writing" await has_passed $written
     check "and its replica receives the writes" eval 'quiet on 3 pause thin && await replica_matches_overlay'
-    says "so the replica can't be turned off" 1 "*only copy*--from-replica*" on 3 set thin --replica off
+    says "so the replica is still protected" 1 "*only copy*--from-replica*" on 3 set thin --replica off
     require "the guest writes more and shuts down" eval 'quiet on 3 resume thin && await has_passed $((written + 300)) &&
         quiet on 3 stop thin && await replica_is thin exact h2'
     written=$(records_field thin wrote wrote)

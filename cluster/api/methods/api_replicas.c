@@ -100,14 +100,14 @@ static int api_replicas_check_holder(struct api_call *call, const struct machine
     const char *holder = entry->owner.holder.host;
     auto_spec struct machine_spec spec = {0};
     json_auto_t *result = NULL;
-    char machine[RECORD_NAME_SIZE], name[RECORD_NAME_SIZE + DEVICE_ID_SIZE];
+    const char *machine = MACHINE_FULL_NAME(&entry->machine);
+    char name[RECORD_NAME_SIZE + DEVICE_ID_SIZE];
     if (api_step(call, "disk.list", json_pack("{s:s, s:s}", "host", holder, "name", entry->uuid),
                  &result)) {
         const struct error why = call->err;
         return api_refuse(call, EBUSY, "host '%s' couldn't check the machine's disks (%s)", holder,
                           why.message);
     }
-    record_name_of(entry->machine.tenant, entry->machine.name, machine);
     machine_spec_parse(&spec, entry->machine.config_text, NULL);
     for (unsigned i = 0; i < spec.config.disk_count; i++) {
         const char *disk = DISK_ID(spec.config.disks[i].number);
@@ -121,8 +121,8 @@ static int api_replicas_check_holder(struct api_call *call, const struct machine
         if (problem[0])
             return error_refuse(&call->err, "wrong-state", ESTALE,
                                 "the replica may have the only copy of %s, which is unusable on "
-                                "host '%s' (%.*s). Restore the disk's files, or stop the machine "
-                                "and run `ferry start %s --from-replica`",
+                                "host '%s' (%.*s). Restore the disk's files, or run `ferry start "
+                                "%s --from-replica` once the machine has stopped",
                                 disk, holder, (int)(advice - problem), problem, machine);
     }
     return 0;
@@ -144,21 +144,23 @@ int api_replicas_check_removal(struct api_call *call)
         api_replicas_check_holder(call, entry, NULL) == 0)
         return 0;
     error_append(&call->err, "To discard the replica anyway, pass --force");
-    return error_prefix(&call->err, "cannot change the replica of '%s'", entry->machine.name);
+    return error_prefix(&call->err, "cannot change the replica of '%s'",
+                        MACHINE_FULL_NAME(&entry->machine));
 }
 
 int api_replicas_check_growth(struct api_call *call, const struct machine_entry *entry,
                               const char *id)
 {
     return replica_may_exist(&call->view, entry) && api_replicas_check_holder(call, entry, id)
-               ? error_prefix(&call->err, "cannot grow %s of '%s'", id, entry->machine.name)
+               ? error_prefix(&call->err, "cannot grow %s of '%s'", id,
+                              MACHINE_FULL_NAME(&entry->machine))
                : 0;
 }
 
 int api_replicas_check_deletion(struct api_call *call, const struct machine_entry *entry,
                                 bool keeps_all)
 {
-    const char *name = entry->machine.name;
+    const char *name = MACHINE_FULL_NAME(&entry->machine);
     if (!entry->machine.replica[0] || !entry->owner.replica.host[0])
         return 0;
     auto_spec struct machine_spec spec = {0};
@@ -166,7 +168,8 @@ int api_replicas_check_deletion(struct api_call *call, const struct machine_entr
     for (unsigned i = 0; i < spec.config.disk_count; i++) {
         const struct disk_config *disk = &spec.config.disks[i];
         // The records can't prove that the holder still has the disk, for example on a new drive.
-        if (!disk->read_only && (keeps_all || !tombstone_deletes_disk(disk->path, name)))
+        if (!disk->read_only &&
+            (keeps_all || !tombstone_deletes_disk(disk->path, entry->machine.name)))
             return api_refuse(
                 call, EBUSY,
                 "cannot delete '%s': disk '%s' would be kept on host '%s', but its replica would "
