@@ -1,6 +1,7 @@
 #include "migrate/snapshot/snapshot_output.h"
 
 #include <errno.h>
+#include <poll.h>
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/param.h>
@@ -28,7 +29,10 @@ int snapshot_output_write(struct snapshot_output *o, int fd, const void *bytes, 
                           uint64_t offset)
 {
     const struct record record = {offset, length, fd};
-    if (atomic_load(&o->cancelled))
+    // The pause can't afford a system call.
+    o->has_lost_client =
+        !o->held && o->client >= 0 && poll(&(struct pollfd){.fd = o->client}, 1, 0) > 0;
+    if (o->has_lost_client || atomic_load(&o->cancelled))
         return -ECANCELED;
     if (!o->held || length + sizeof(record) > HELD_LIMIT - o->length)
         return write_all(o, fd, bytes, length, offset);

@@ -11,9 +11,11 @@
 
 struct snapshot_output {
     atomic_bool cancelled; // writes fail with -ECANCELED
-    uint64_t bytes;        // written, holes left out
-    uint8_t *held;         // a record for each write of the pause; NULL: nothing is held back
-    size_t length;         // of all records
+    int client;            // they also fail once the peer closes this socket; -1: none
+    bool has_lost_client;
+    uint64_t bytes; // written, holes left out
+    uint8_t *held;  // a record for each write of the pause; NULL: nothing is held back
+    size_t length;  // of all records
 };
 
 // Writes all bytes. Returns 0 or -errno.

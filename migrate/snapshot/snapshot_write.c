@@ -68,8 +68,6 @@ static const struct convergence first_convergence = {
 static int snapshot_writer_write(struct snapshot_writer *s, const void *bytes, size_t length,
                                  uint64_t offset, struct error *err)
 {
-    if (s->disks.is_dump && !s->frozen && poll(&(struct pollfd){.fd = s->pause_socket}, 1, 0) > 0)
-        return error_set(err, ECANCELED, "the client canceled the dump");
     int r = snapshot_output_write(&s->output, s->fd, bytes, length, offset);
     return r < 0 ? error_set_errno(err, -r, "cannot write the snapshot") : 0;
 }
@@ -363,6 +361,7 @@ static int snapshot_writer_ask_to_pause(struct snapshot_writer *s, struct error 
     struct pollfd answer = {.fd = s->pause_socket, .events = POLLIN};
     uint64_t limit = clock_monotonic_ns() + CONSENT_LIMIT;
     char byte = 0;
+    s->output.client = -1; // it closes the socket after its answer
     s->convergence = first_convergence;
     machine_throttle(s->machine, 0);
     loop_call(s->main, snapshot_limit_disks, s);
@@ -436,7 +435,10 @@ static void *snapshot_writer_main(void *opaque)
     thread_filter_enter(THREAD_FILTER_MIGRATION);
     int rc = write_most(s, &s->err);
     s->code = rc < 0 ? rc : write_rest(s, &s->err);
-    if (!s->disks.buffer_limit && !s->disks.is_dump)
+    if (s->code < 0 && s->output.has_lost_client)
+        error_set(&s->err, ECANCELED, "the client canceled the %s",
+                  s->disks.is_dump ? "dump" : "snapshot");
+    else if (!s->disks.buffer_limit && !s->disks.is_dump)
         snapshot_explain_lack_of_space(&s->err);
     else if (s->code < 0 && atomic_load(&s->output.cancelled))
         error_set(&s->err, EBUSY, "the machine stopped");
@@ -517,7 +519,7 @@ int snapshot_start(struct snapshot_writer **writer, struct machine *machine, uv_
     s->machine = machine;
     s->loop = loop;
     s->fd = fd;
-    s->pause_socket = pause_socket;
+    s->pause_socket = s->output.client = pause_socket;
     s->disks = *disks;
     s->listener = *listener;
     s->first = true;
