@@ -745,9 +745,15 @@ bool runtime_dir_has_stopped_on_request(const struct runtime_dir *dir, const cha
            difftime(end.st_mtime, request.st_mtime) <= BUTTON_EXPIRY_SECONDS;
 }
 
-// Returns whether the log exists.
+bool runtime_dir_has_stop_request(const struct runtime_dir *dir, const char *name)
+{
+    auto_close int machine = open_machine_dir(dir, name);
+    return faccessat(machine, "stop-request", F_OK, AT_SYMLINK_NOFOLLOW) == 0;
+}
+
+// Returns whether the log exists. `request` is the name of the same run's stop request.
 static bool runtime_dir_find_death(const struct runtime_dir *dir, const char *name, const char *log,
-                                   char *out)
+                                   const char *request, char *out)
 {
     char end[8192];
     const char *word = NULL;
@@ -761,6 +767,9 @@ static bool runtime_dir_find_death(const struct runtime_dir *dir, const char *na
         found += strlen(FATAL_SIGNAL_PREFIX);
     if (word)
         snprintf(out, RUNTIME_DEATH_SIZE, "died: %.*s", (int)strcspn(word, "\n"), word);
+    else if (faccessat(fd, request, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
+        snprintf(out, RUNTIME_DEATH_SIZE,
+                 "died: it was asked to stop, and probably had to be killed");
     else
         snprintf(out, RUNTIME_DEATH_SIZE,
                  "died unexpectedly. It may have been killed, or the host may have crashed. To "
@@ -770,14 +779,15 @@ static bool runtime_dir_find_death(const struct runtime_dir *dir, const char *na
 
 void runtime_dir_read_death(const struct runtime_dir *dir, const char *name, char *out)
 {
-    runtime_dir_find_death(dir, name, "log", out);
+    runtime_dir_find_death(dir, name, "log", "stop-request", out);
 }
 
 json_t *runtime_dir_read_previous_end(const struct runtime_dir *dir, const char *name)
 {
     char death[RUNTIME_DEATH_SIZE];
     json_t *end = runtime_dir_read_json(dir, name, "exit.json" RUNTIME_PREVIOUS);
-    if (end || !runtime_dir_find_death(dir, name, "log" RUNTIME_PREVIOUS, death))
+    if (end || !runtime_dir_find_death(dir, name, "log" RUNTIME_PREVIOUS,
+                                       "stop-request" RUNTIME_PREVIOUS, death))
         return end;
     return json_pack("{s:s, s:o*}", "reason", "died", "death", json_string(death));
 }

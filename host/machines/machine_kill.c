@@ -11,8 +11,10 @@
 
 enum { ANSWER_MS = 5000, END_MS = 60000 }; // a busy host can take a long time to free memory
 
-static int kill_by_signal(int process, pid_t pid, const char *name, struct error *err)
+static int kill_by_signal(const struct runtime_dir *dir, int process, pid_t pid, const char *name,
+                          struct error *err)
 {
+    runtime_dir_note_stop_request(dir, name); // the process can't record why it exits
     if (syscall(SYS_pidfd_send_signal, process, SIGKILL, NULL, 0) != 0 && errno != ESRCH)
         return error_set_errno(err, errno, "cannot kill unresponsive machine '%s' (PID %d)", name,
                                (int)pid);
@@ -28,7 +30,7 @@ static int kill_process(const struct runtime_dir *dir, const char *name, struct 
     auto_close int process = machine_client_open_process(dir, name, &pid);
     if (process < 0)
         return error_set(err, ESRCH, "'%s' isn't responding and its PID is unknown", name);
-    return runtime_dir_may_run(dir, name) ? kill_by_signal(process, pid, name, err) : 0;
+    return runtime_dir_may_run(dir, name) ? kill_by_signal(dir, process, pid, name, err) : 0;
 }
 
 static int kill_report_delay(const char *name, struct error *err)
@@ -62,6 +64,6 @@ int kill_machine(const struct runtime_dir *dir, const char *name, struct error *
     if (!recorded_process_outlasts(process, r == -EHOSTUNREACH ? 0 : ANSWER_MS))
         return r;
     *err = (struct error){0};
-    r = kill_by_signal(process, pid, name, err);
+    r = kill_by_signal(dir, process, pid, name, err);
     return !r && recorded_process_outlasts(process, END_MS) ? kill_report_delay(name, err) : r;
 }

@@ -52,9 +52,6 @@ enum {
 #define RESTART_LOCK "restart"
 // The environment variable with the vCPUs and memory of the last run before a series of restarts.
 #define PREVIOUS_SIZE "FERRY_PREVIOUS_SIZE"
-// How long to wait before restarting a machine that died without a report. `ferry kill` may have
-// sent SIGKILL, and needs a moment afterwards to record that the machine was stopped.
-enum { KILL_MS = 1000 };
 // A start that hangs must not keep `ferry kill` waiting.
 enum { START_MS = 10000, START_POLL_MS = 10 };
 
@@ -271,18 +268,28 @@ static void supervisor_remember_size(const struct supervisor_task *task)
     setenv(PREVIOUS_SIZE, text, 1);
 }
 
+// Whether `ferry kill` or `ferry stop` had to send SIGKILL.
+static bool supervisor_was_killed(const struct supervisor_task *task)
+{
+    struct runtime_dir dir;
+    if (runtime_dir_open(&dir, task->runtime_dir, NULL) != 0)
+        return false;
+    const bool was_killed = runtime_dir_has_stop_request(&dir, task->config->name);
+    runtime_dir_close(&dir);
+    return was_killed;
+}
+
 static void restart(const struct supervisor_task *task, enum supervisor_report end, bool ran_long)
 {
     char text[16];
     uint64_t restarts = ran_long ? 0 : supervisor_count_restarts();
     if (!restarts)
         supervisor_remember_size(task);
-    if (!wants_restart(task, end, restarts) ||
+    if (!wants_restart(task, end, restarts) || (!end && supervisor_was_killed(task)) ||
         saved_migration_read(task->runtime_dir, task->config->name) != SAVED_AT_HOME)
         return;
     supervisor_announce_restart(task->runtime_dir, task->config->name, NULL);
     supervisor_defer_termination(false);
-    wait_ms(end ? 0 : KILL_MS);
     for (; wants_restart(task, end, restarts); restarts++) {
         uint64_t pause = restarts < 10 ? (uint64_t)FIRST_PAUSE_MS << restarts : LONGEST_PAUSE_MS;
         wait_ms(pause < LONGEST_PAUSE_MS ? pause : LONGEST_PAUSE_MS);

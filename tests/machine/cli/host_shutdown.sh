@@ -49,6 +49,14 @@ stop_all() { ferry stop --at-shutdown --timeout 9s | sort; }
 says "the host's shutdown kills only the first" 0 "deaf: killed?early: stopped" stop_all
 ferry rm deaf early >/dev/null
 
+run_stuck() { (export PATH="$DEFECTS:$PATH" FERRY_FAILURE_POINT=machine-stopped:stop && run stuck idle --restart always); }
+require "a machine with a restart policy hangs when it's killed" run_stuck
+supervisor=$(for process in $(pgrep -x ferry-keeper); do grep -qs "$work" "/proc/$process/environ" && echo "$process"; done)
+says "the host's shutdown sends it SIGKILL" 0 "*wasn't responding*" ferry stop --at-shutdown --timeout 0
+check "and it isn't restarted" eval 'await none_alive $supervisor && not is_state stuck running'
+says "nor blamed on the OOM killer" 0 "*asked to stop*" ferry ps -a --format json
+ferry rm --force --yes stuck >/dev/null
+
 # ---- a lost login ----
 require "a guest that is slow to shut down" run remote "power presses=2"
 await has_logged remote "power ready"
