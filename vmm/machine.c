@@ -55,13 +55,12 @@ static void resume_halted(struct machine *m)
         if (d->ops->resume)
             d->ops->resume(d);
     machine_agent_resumed(m);
-    if (!m->vcpus_frozen && !m->pause_is_due)
-        vcpus_unpark(&m->vcpus);
+    machine_unpark_vcpus(m);
 }
 
 void machine_unpark_vcpus(struct machine *m)
 {
-    if (m->state == MACHINE_RUNNING && !m->frozen && !m->vcpus_frozen && !m->pause_is_due &&
+    if (m->state == MACHINE_RUNNING && !m->frozen && !m->vcpus_frozen &&
         !atomic_load(&m->request) && !atomic_load(&m->failed_vcpu))
         vcpus_unpark(&m->vcpus);
 }
@@ -167,7 +166,6 @@ static int vmm_machine_reset(struct machine *m, const char *why, struct error *e
     m->button.left_ns = 0;
     m->guest_has_stopped = false;
     m->panic = 0;
-    m->pause_is_due = false;
     free(m->crash_report);
     m->crash_report = NULL;
     bool was_running = m->state == MACHINE_RUNNING, last;
@@ -224,22 +222,9 @@ static struct vcpu *find_panicked(struct machine *m)
     return &m->vcpus.list[0];
 }
 
-void machine_serve_due_pause(struct machine *m)
+// Returns whether the guest continues.
+static bool report_panic(struct machine *m, unsigned events)
 {
-    if (!m->pause_is_due || m->state != MACHINE_RUNNING ||
-        machine_check_can_halt(m, &(struct error){0}))
-        return;
-    m->pause_is_due = false;
-    machine_halt(m);
-    m->state = MACHINE_PAUSED;
-    machine_changes_paused(m);
-    machine_emit(m, MACHINE_EVENT_PAUSED);
-}
-
-// The vCPUs are parked.
-static void serve_panic(struct machine *m, unsigned events)
-{
-    struct error err = {0};
     m->panic = events;
     bool last;
     // A guest that continues can report a panic thousands of times a second. Neither the log nor
@@ -250,18 +235,23 @@ static void serve_panic(struct machine *m, unsigned events)
                     LOG_LIMIT_NOTE(last));
         machine_emit(m, MACHINE_EVENT_GUEST_CRASHED);
     }
-    bool panicked = events & PVPANIC_PANICKED;
-    if (panicked && m->config.on_panic == ON_PANIC_CRASH) {
+    return !(events & PVPANIC_PANICKED) || m->config.on_panic == ON_PANIC_IGNORE;
+}
+
+// The vCPUs are parked.
+static void serve_panic(struct machine *m)
+{
+    if (m->config.on_panic == ON_PANIC_CRASH) {
         struct vcpu *v = find_panicked(m);
         v->failure = VCPU_PANICKED;
         crash(m, v);
-    } else if (panicked && m->config.on_panic == ON_PANIC_RESET) {
-        vmm_machine_reset(m, " after a panic", &err);
-    } else if (panicked && m->config.on_panic == ON_PANIC_PAUSE) {
-        m->pause_is_due = true;
-        machine_serve_due_pause(m);
+    } else if (m->config.on_panic == ON_PANIC_RESET) {
+        vmm_machine_reset(m, " after a panic", &(struct error){0});
     } else {
-        machine_unpark_vcpus(m);
+        machine_halt(m);
+        m->state = MACHINE_PAUSED;
+        machine_changes_paused(m);
+        machine_emit(m, MACHINE_EVENT_PAUSED);
     }
 }
 
@@ -286,30 +276,47 @@ static void machine_serve_request(struct machine *m, enum machine_request reques
         break;
     case MACHINE_REQUEST_PANIC:
         if (m->state == MACHINE_RUNNING)
-            serve_panic(m, (unsigned)value);
+            serve_panic(m);
         break;
     }
 }
 
 // Serves what vCPU threads requested since the last call. Runs on the main thread, also before each
-// change of state: a parked vCPU must not continue past its own request.
-static void serve_requests(struct machine *m)
+// change of state: a parked vCPU must not continue past its own request. While a disk hangs, this
+// keeps the request and returns -EBUSY, so that the machine can still be dumped. `err` may be NULL.
+static int serve_requests(struct machine *m, struct error *err)
 {
+    const uint64_t postponed = UINT64_C(1) << 40; // above the request's value
     if (m->state == MACHINE_LEASE_LOST)
-        return; // keeps the requests, because the lease may be reinstated
+        return 0; // keeps the requests, because the lease may be reinstated
     struct vcpu *failed = atomic_exchange(&m->failed_vcpu, NULL);
-    uint64_t request = atomic_exchange(&m->request, 0);
-    if (m->state == MACHINE_STOPPED || m->state == MACHINE_CREATED || m->guest_has_stopped)
-        return;
-    machine_serve_due_pause(m);
-    if (request) {
-        // The vCPU that made the request has asked all to park, but may not be parked yet.
-        vcpus_park(&m->vcpus);
-        machine_serve_request(m, (enum machine_request)((request & 0xff) - 1), (int)(request >> 8));
-    } else if (failed) {
-        vcpus_park(&m->vcpus);
+    const uint64_t request = atomic_exchange(&m->request, 0);
+    const enum machine_request kind = (enum machine_request)((request & 0xff) - 1);
+    const int value = (int)(request >> 8);
+    if ((!request && !failed) || m->state == MACHINE_STOPPED || m->state == MACHINE_CREATED ||
+        m->guest_has_stopped)
+        return 0;
+    // The vCPU that made the request has asked all to park, but may not be parked yet.
+    vcpus_park(&m->vcpus);
+    if (kind == MACHINE_REQUEST_PANIC && m->state == MACHINE_RUNNING && !(request & postponed) &&
+        report_panic(m, (unsigned)value)) {
+        machine_unpark_vcpus(m);
+    } else if (machine_await_storage(m, err)) {
+        atomic_store(&m->request, request ? request | postponed : 0);
+        atomic_store(&m->failed_vcpu, failed);
+        return -EBUSY;
+    } else if (request) {
+        machine_serve_request(m, kind, value);
+    } else {
         serve_failure(m, failed);
     }
+    return 0;
+}
+
+void machine_serve_guest_requests(struct machine *m)
+{
+    if (!m->vcpus_frozen) // a reset would clear the memory that is being dumped
+        serve_requests(m, NULL);
 }
 
 static void machine_on_wake_up(uv_async_t *wake_up)
@@ -318,7 +325,7 @@ static void machine_on_wake_up(uv_async_t *wake_up)
     if (!m)
         return;
     machine_lease_check(m);
-    serve_requests(m);
+    machine_serve_guest_requests(m);
     machine_space_serve(m);
     machine_hotplug_serve(m);
     machine_guest_serve(m);
@@ -574,28 +581,28 @@ bool machine_is_held(const struct machine *m)
     return m->holds > 0;
 }
 
-// Parks the vCPUs and serves their last requests, none of which can unpark them again.
-static void machine_park_and_serve(struct machine *m)
+// Parks the vCPUs and serves their last requests, none of which can unpark them again. Returns the
+// result of serve_requests().
+static int machine_park_and_serve(struct machine *m, struct error *err)
 {
     const bool were_frozen = m->vcpus_frozen;
     m->vcpus_frozen = true;
     vcpus_park(&m->vcpus);
-    serve_requests(m); // a reset that was served later would clear the memory
+    const int r = serve_requests(m, err); // a reset that was served later would clear the memory
     m->vcpus_frozen = were_frozen;
+    return r;
 }
 
 int machine_freeze(struct machine *m, bool *was_running, struct error *err)
 {
-    serve_requests(m);
-    if (m->space && machine_resume(m, false, err) < 0)
+    if (serve_requests(m, err) || (m->space && machine_resume(m, false, err) < 0))
         return -err->code;
-    machine_park_and_serve(m);
-    if (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED)
-        return machine_refuse(m, "freeze", err);
-    if (machine_check_can_halt(m, err)) {
+    if (machine_park_and_serve(m, err) || machine_await_storage(m, err)) {
         machine_unpark_vcpus(m);
         return -EBUSY;
     }
+    if (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED)
+        return machine_refuse(m, "freeze", err);
     *was_running = m->state == MACHINE_RUNNING;
     if (*was_running) {
         machine_halt(m);
@@ -638,7 +645,7 @@ void machine_unfreeze(struct machine *m, bool resume)
 
 int machine_freeze_vcpus(struct machine *m, struct error *err)
 {
-    machine_park_and_serve(m);
+    machine_park_and_serve(m, NULL);
     if (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED)
         return error_set(err, EBUSY, "the machine is %s", machine_state_name(m->state));
     m->vcpus_frozen = true;
@@ -756,7 +763,8 @@ int machine_start(struct machine *m, struct error *err)
 
 int machine_pause(struct machine *m, struct error *err)
 {
-    serve_requests(m);
+    if (serve_requests(m, err) || machine_await_storage(m, err))
+        return error_prefix(err, "cannot pause");
     if (m->frozen) // the migration or snapshot may resume the machine soon
         return error_set(
             err, EBUSY,
@@ -766,9 +774,6 @@ int machine_pause(struct machine *m, struct error *err)
         return 0;
     if (m->state != MACHINE_RUNNING)
         return machine_refuse(m, "pause", err);
-    if (machine_check_can_halt(m, err))
-        return error_prefix(err, "cannot pause");
-    m->pause_is_due = false;
     machine_halt(m);
     machine_lease_check(m);
     if (m->state == MACHINE_LEASE_LOST)
@@ -792,7 +797,8 @@ void machine_resume_paused(struct machine *m)
 
 int machine_resume(struct machine *m, bool force, struct error *err)
 {
-    serve_requests(m);
+    if (serve_requests(m, err))
+        return error_prefix(err, "cannot resume a guest that has panicked or is rebooting");
     if (m->state == MACHINE_LEASE_LOST)
         return error_set(err, EBUSY,
                          "cannot resume: the machine lost its lease and may be running on another "
@@ -817,9 +823,6 @@ int machine_resume(struct machine *m, bool force, struct error *err)
             return rc;
         m->in_doubt = false;
     }
-    if (m->state == MACHINE_RUNNING && m->pause_is_due)
-        return error_set(
-            err, EBUSY, "cannot resume: the guest panicked, and a disk's storage isn't responding");
     if (m->state == MACHINE_RUNNING) {
         acpi_pm_wake(m->acpi_pm);
         return 0;
@@ -838,18 +841,17 @@ int machine_resume(struct machine *m, bool force, struct error *err)
 
 int machine_reset(struct machine *m, struct error *err)
 {
-    serve_requests(m);
+    if (serve_requests(m, err) || machine_await_storage(m, err))
+        return error_prefix(err, "cannot reset");
     if (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED)
         return machine_refuse(m, "reset", err);
     if (m->holds)
         return error_set(err, EBUSY, "cannot reset: a migration or snapshot is in progress");
-    if (machine_check_can_halt(m, err))
-        return error_prefix(err, "cannot reset");
     if (m->state == MACHINE_RUNNING) {
         machine_halt(m);
         // A vCPU may have requested a machine stop just before it parked. Handle that request
         // first.
-        serve_requests(m);
+        serve_requests(m, NULL);
         if (m->state == MACHINE_STOPPED)
             return machine_refuse(m, "reset", err);
     }
@@ -858,7 +860,7 @@ int machine_reset(struct machine *m, struct error *err)
 
 int machine_power_button(struct machine *m, enum button_reason reason, struct error *err)
 {
-    serve_requests(m);
+    serve_requests(m, NULL);
     if (m->state != MACHINE_RUNNING)
         return machine_refuse(m, "press the power button", err);
     machine_button_note(m, reason);

@@ -120,9 +120,9 @@ int machine_start(struct machine *machine, struct error *err);
 // Pauses the machine, or does nothing if it is paused already. Returns -EBUSY if its state does not
 // allow a pause.
 int machine_pause(struct machine *machine, struct error *err);
-// If the guest panics while a disk is hanging, ON_PANIC_PAUSE only stops its vCPUs. This completes
-// the pause once the storage responds. Call it every few seconds.
-void machine_serve_due_pause(struct machine *machine);
+// If the guest panics, reboots or powers off while a disk is hanging, only its vCPUs stop. This
+// completes the request once the storage responds, so call it every few seconds.
+void machine_serve_guest_requests(struct machine *machine);
 // Whether this process has booted its guest, instead of continuing a saved or migrated one.
 bool machine_has_booted(const struct machine *machine);
 // Whether the guest has shut down or crashed, and the machine is only paused because it has the

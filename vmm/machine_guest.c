@@ -52,7 +52,7 @@ static void machine_guest_kill(void *opaque)
 {
     struct machine *m = opaque;
     const bool is_kept = m->config.on_panic == ON_PANIC_PAUSE && m->panic & PVPANIC_PANICKED &&
-                         (m->state == MACHINE_PAUSED || m->pause_is_due);
+                         (m->state == MACHINE_PAUSED || atomic_load(&m->request));
     if (!m->frozen && !is_kept && !machine_is_managed(m))
         machine_finish(m);
 }

@@ -12,6 +12,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/log.h"
+#include "base/retry.h"
 #include "base/text/text_list.h"
 #include "base/units.h"
 #include "devices/block/block_image.h"
@@ -590,25 +591,31 @@ json_t *machine_list_lost(struct machine *m)
 
 #define DISK_PATIENCE_NS (10 * NSEC_PER_SEC)
 
-static bool disk_is_hanging(const struct machine *m, const struct device *d, uint64_t patience_ns)
+// Returns for how long the device's storage has made no progress.
+static uint64_t device_stalled_ns(const struct machine *m, const struct device *d)
 {
     // Requests that ferry held back during a pause weren't waiting for the storage.
-    const uint64_t stalled_ns = virtio_device_stalled_since(d),
-                   since_ns = MAX(stalled_ns, m->resumed_ns);
-    return m->state == MACHINE_RUNNING && since_ns != UINT64_MAX &&
-           since_ns + patience_ns <= clock_monotonic_ns();
+    const uint64_t stalled = virtio_device_stalled_since(d), since = MAX(stalled, m->resumed_ns);
+    const uint64_t now = clock_monotonic_ns();
+    return m->state == MACHINE_RUNNING && since < now ? now - since : 0;
 }
 
-int machine_check_can_halt(struct machine *m, struct error *err)
+int machine_await_storage(struct machine *m, struct error *err)
 {
-    // A panicked guest loses nothing if its pause is postponed.
-    const uint64_t patience_ns = m->pause_is_due ? NSEC_PER_SEC : DISK_PATIENCE_NS;
-    // A halt only waits a limited time for a disk that has a server.
-    for (struct device *d = m->devices; d; d = d->next)
-        if (disk_is_hanging(m, d, patience_ns) && !find_connection(m, d))
-            return error_set(err, EBUSY,
-                             "the storage for %s isn't responding. Try again once it recovers",
-                             d->id);
+    const uint64_t usual_ns =
+        100 * NSEC_PER_MSEC; // up to here, polling would only slow the halt down
+    for (struct device *d = m->devices; d; d = d->next) {
+        const uint64_t since = virtio_device_stalled_since(d);
+        // A halt only waits a limited time for a disk that has a server.
+        if (find_connection(m, d) || device_stalled_ns(m, d) < usual_ns)
+            continue;
+        struct retry retry = retry_begin(DISK_PATIENCE_NS / NSEC_PER_MSEC, 1);
+        while (virtio_device_stalled_since(d) == since)
+            if (device_stalled_ns(m, d) >= DISK_PATIENCE_NS || !retry_pause(&retry))
+                return error_set(err, EBUSY,
+                                 "the storage for %s isn't responding. Try again once it recovers",
+                                 d->id);
+    }
     return 0;
 }
 
@@ -621,7 +628,7 @@ void machine_describe_disk_problems(struct machine *m, char *text, size_t size)
         const int error = virtio_blk_lasting_error(d, clock_monotonic_ns(), DISK_PATIENCE_NS);
         if (error)
             text_list_add(text, size, "; ", "%s is failing: %s", d->id, strerror(error));
-        else if (disk_is_hanging(m, d, DISK_PATIENCE_NS))
+        else if (device_stalled_ns(m, d) >= DISK_PATIENCE_NS)
             text_list_add(text, size, "; ", "%s is hanging: its storage is not responding", d->id);
     }
 }

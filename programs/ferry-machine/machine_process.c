@@ -379,7 +379,7 @@ static void on_log_timer(uv_timer_t *timer)
     if (!p->ending) { // sharing this timer saves an idle machine another wake-up
         control_check_disks(p->control);
         machine_resize_serve(p->machine);
-        machine_serve_due_pause(p->machine);
+        machine_serve_guest_requests(p->machine);
     }
     if (fstat(p->log_fd, &st) == 0 && st.st_size > LOG_LIMIT && ftruncate(p->log_fd, 0) == 0)
         log_warning("the log exceeded %d bytes; older entries were discarded", LOG_LIMIT);

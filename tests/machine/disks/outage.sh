@@ -32,10 +32,13 @@ serve hangs
 echo unused >"$work/initrd"
 require "another one uses a second server" boot hangs --initrd "$work/initrd"
 rm "$work/initrd" # like a dump's temporary file, this must not make `ferry ps` access the disk
+require "so does a third" run crashes disks --disk "$work/hangs/crashes.raw,size=1M"
+await has_logged crashes "disks ready"
 kill -KILL "$failing_server"
 kill -STOP "$server"
 guest_writes fails
-guest_does hangs "do=submit disk=disk0"
+for name in hangs crashes; do guest_does $name "do=submit disk=disk0"; done
+guest_does crashes do=panic
 check "ps reports failed writes with their cause" await ps_shows "^fails .*disk0 is failing: ."
 check "and a hanging write" await ps_shows "^hangs .*disk0 is hanging"
 check "but not slow storage" eval 'ps_shows "^slow .*running" && not ps_shows "^slow .*hanging"'
@@ -49,10 +52,12 @@ says "and a snapshot" 1 "*storage for disk0 isn't responding*" timeout 60 ferry 
 guest_does hangs do=panic
 require "the guest panics" await eval 'ferry logs --vmm hangs | grep -q panicked'
 check "and can still be dumped" timeout 60 ferry dump hangs "$work/core"
-says "but not resumed" 1 "*panicked*" ferry resume hangs
+check "so can a guest that panicked as the outage began, with the default policy" timeout 60 ferry dump crashes "$work/early"
+says "a machine can't be resumed after such a panic" 1 "*panicked*" ferry resume hangs
 invariant "its vCPUs stay stopped" test "$(ferry logs hangs | grep -c " done")" = 1
 kill -CONT "$server"
 check "the machine is paused once its write completes" await is_state hangs paused
+check "and the one with the default policy stops" await is_state crashes ended
 check "the report clears when the storage responds" await not ps_shows hanging
 
 umount -l "$work/fails"
