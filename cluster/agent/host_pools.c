@@ -12,7 +12,7 @@
 #include "base/log.h"
 #include "base/text/text_list.h"
 #include "cluster/records/disk_users.h"
-#include "cluster/worker/cluster_inventory.h"
+#include "cluster/worker/pool_reserve.h"
 
 enum { OUTPUT_LIMIT = 1 << 20 };
 #define INTERVAL_NS (60 * NSEC_PER_SEC)
@@ -45,7 +45,7 @@ static bool host_pools_count_copies(json_t *line, uint64_t old_bytes)
         return false;
     json_object_set_new(line, "free",
                         json_integer(rounded((json_int_t)(free + old_bytes), (json_int_t)size)));
-    return old_bytes && free < cluster_inventory_reserve(size);
+    return old_bytes && free < pool_reserve_of(size);
 }
 
 // Reads all lines that the process has written so far.

@@ -17,6 +17,7 @@
 #include "base/json_fields.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "cluster/worker/host_users.h"
+#include "cluster/worker/pool_reserve.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files_managed.h"
@@ -191,8 +192,10 @@ static bool survey_is_for(const struct survey *survey, const char *action)
 static int survey_collect(struct survey *survey, struct error *err)
 {
     const bool measures = survey_is_for(survey, "measure");
-    json_t *use, *pool;
+    json_t *use, *pool, *wanted = json_object_get(survey->request, "wanted");
     size_t i;
+    if (wanted && pool_reserves_are_free(json_object_get(survey->request, "pools"), wanted))
+        return 0;
     json_array_foreach (json_object_get(survey->request, "uses"), i, use) {
         if (measures && !json_field_flag(use, "local"))
             continue;
@@ -833,11 +836,6 @@ static int survey_measure(const struct survey *survey, json_t **result, struct e
     return 0;
 }
 
-uint64_t cluster_inventory_reserve(uint64_t pool_size)
-{
-    return MIN(pool_size / 20, UINT64_C(8) << 30);
-}
-
 static void survey_reclaim_pool(const struct survey *survey, const json_t *pool, json_t *deleted)
 {
     const char *name = json_field_text(pool, "name");
@@ -849,7 +847,7 @@ static void survey_reclaim_pool(const struct survey *survey, const json_t *pool,
         return;
     // Some file systems free the blocks later, so count them instead of measuring again.
     for (const struct old_copy *copy = copies; copy->entry; copy++) {
-        if (space.available >= wanted + (copy->returns ? 0 : cluster_inventory_reserve(space.size)))
+        if (space.available >= wanted + (copy->returns ? 0 : pool_reserve_of(space.size)))
             return;
         if (!survey_prune_file(survey, copy->entry))
             continue;

@@ -31,5 +31,3 @@ enum file_state { FILE_UNKNOWN, FILE_MISSING, FILE_PRESENT, FILE_CLAIMED, FILE_Q
 //
 // Returns 0, or -errno with a message.
 int cluster_inventory_ask(json_t *request, json_t **result, struct error *err);
-// Returns the bytes that old copies must leave free in a pool of this size, for growing disks.
-uint64_t cluster_inventory_reserve(uint64_t pool_size);
