@@ -228,10 +228,14 @@ void replica_driver_report(struct agent_driver *driver, struct agent_slot *slot)
         slot->report.is_blocked = true;
     }
     // Brief failures are normal, for example until the other host has seen the same records.
-    const bool is_failing =
-        failing_ns && now > failing_ns + MIN(entry->machine.max_loss_ns / 3, 10 * NSEC_PER_SEC);
-    message_format(progress->problem, sizeof(progress->problem), "%s",
-                   is_failing ? json_field_text(report, "problem") : slot->replica_problem);
+    const uint64_t patience_ns = MIN(entry->machine.max_loss_ns / 3, 10 * NSEC_PER_SEC),
+                   opening_ns = json_field_number(report, "opening_ns");
+    const char *problem = slot->replica_problem;
+    if (failing_ns && now > failing_ns + patience_ns)
+        problem = json_field_text(report, "problem");
+    else if (opening_ns && now > opening_ns + patience_ns)
+        problem = "the storage with one of its disks or base images isn't responding";
+    message_format(progress->problem, sizeof(progress->problem), "%s", problem);
     const uint64_t lapses_at = agent_replica_lapses_at(&entry->machine, progress->confirmed_ns);
     const bool is_current = entry->owner.replica.state == REPLICA_CURRENT && lapses_at > now;
     driver->due_at = MIN(driver->due_at, is_current ? lapses_at : now + BEHIND_POLL_NS);

@@ -36,7 +36,12 @@ require "it starts again" eval 'await quiet on 3 start db && await replica_is db
 require "another machine doesn't use that server" eval 'create_writer mail "" --replica h2 && await replica_is mail current h2'
 kill -STOP "$server"
 check "its replica can be turned off while the server hangs" quiet on 3 set mail --replica off
+check "the status explains why the first machine's replica is behind" await status_warns "'db'.*base images isn't responding" 3
+kill -CONT "$server"
+require "it catches up" await replica_is db current h2
+kill -STOP "$server"
 power_off 1
 check "the first machine fails over" await runs_on db h2
+check "without waiting for a search for old copies" not grep "cannot delete old disk copies" "$work/log2"
 invariant "with the base's contents" cmp "$work/exported/base.img" "$work/ssd2/thin.img"
 finish

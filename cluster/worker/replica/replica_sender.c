@@ -38,7 +38,8 @@ struct replica_sender {
     struct replica_link link;
     uint8_t key[MIGRATE_COMPARE_KEY_SIZE];
     json_t *state; // the replica's, as last seen (replica_files.h); NULL: it's incomplete
-    uint64_t confirmed_ns, time_ms, failing_ns, paused_ns, reported_ns; // see replica_sender.h
+    uint64_t confirmed_ns, time_ms, failing_ns, opening_ns, paused_ns; // see replica_sender.h
+    uint64_t reported_ns;
     struct error problem;
     char missing_base[NAME_MAX + 1];
     unsigned broken_copies; // whole-disk copies that failed since the last successful update
@@ -58,6 +59,7 @@ static void replica_sender_report(struct replica_sender *s)
         {"problem", json_string(s->problem.message) ?: json_string(strerror(s->problem.code))},
         {"missing_base", json_string(s->missing_base)},
         {"failing_ns", json_integer(s->failing_ns)},
+        {"opening_ns", json_integer(s->opening_ns)},
         {"sent_bytes", json_integer(s->link.sent_bytes)},
         {"paused_ns", json_integer(s->paused_ns)},
         {0}});
@@ -517,8 +519,10 @@ static int replica_sender_open(struct replica_sender *s, struct error *err)
 static int replica_sender_update(struct replica_sender *s, struct error *err)
 {
     int r = replica_sender_open(s, err);
+    s->opening_ns = 0;
     if (r)
         return r;
+    replica_sender_report(s);
     // A guest that doesn't write has nothing to lose, even if the replica is unreachable.
     const int reached = replica_sender_begin(s, err);
     if (reached && !s->state)
@@ -546,6 +550,8 @@ static int replica_sender_update(struct replica_sender *s, struct error *err)
 static bool replica_sender_try_update(struct replica_sender *s)
 {
     struct error err = {0};
+    s->opening_ns = clock_boottime_ns(); // if the storage hangs, this is the last report
+    replica_sender_report(s);
     s->source = (struct backup_source){0};
     s->missing = 0;
     const bool has_failed = replica_sender_update(s, &err) != 0;

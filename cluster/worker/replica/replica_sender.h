@@ -20,6 +20,7 @@
 //   time_ms         the time of the replica's state, for display (CLOCK_REALTIME); 0: it has none
 //   percent         only while whole disks are being copied or compared
 //   problem         why updates have been failing since `failing_ns`, or ""
+//   opening_ns      since when the current update has been opening the disks, or 0
 //   has_deleted_disk         a disk's file was deleted or replaced while the machine runs
 //   missing_base    the name of a base image that is missing, modified or unreadable, or ""
 //   sent_bytes, paused_ns    totals for this process, and the guest's longest pause
