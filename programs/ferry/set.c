@@ -746,8 +746,9 @@ static int set_run(const struct subcommand *command, int argc, char **argv)
     if (machine_config_init(&o.added) != 0)
         return STATUS_FAILED;
     int status = options_parse_given(command, argc, argv, &o, &names, o.common.given);
-    o.forces_removal = o.added.force && (o.removal_count || o.placement.replica);
-    if (status == OPTIONS_GO && o.added.force && o.removal_count && o.placement.replica)
+    const bool drops_replica = o.placement.replica && strcmp(o.placement.replica, "auto") != 0;
+    o.forces_removal = o.added.force && (o.removal_count || drops_replica);
+    if (status == OPTIONS_GO && o.added.force && o.removal_count && drops_replica)
         status = options_usage_error(
             command,
             "--force is ambiguous with both --remove and --replica. Run two separate commands");

@@ -11,8 +11,8 @@ int api_replicas_check(struct api_call *call, const struct machine_entry *entry,
 // Rejects a "replica" parameter that would delete the current replica, unless the machine's own
 // disks are intact or "force" is set. Reads the machine's records.
 int api_replicas_check_removal(struct api_call *call);
-// Rejects growing a running machine's disk `id` if it can't be read completely, because its replica
-// would have to be compared with all of it.
+// Rejects growing a running machine's disk `id` if it's lost or damaged, because its replica would
+// have to be compared with all of it.
 int api_replicas_check_growth(struct api_call *call, const struct machine_entry *entry,
                               const char *id);
 // Rejects the deletion of a machine if it would keep a disk of which only the replica is available.
