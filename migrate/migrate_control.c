@@ -480,7 +480,7 @@ static void snapshot(void *opaque, struct control_request *request, json_t *para
         rc =
             disks.buffer_limit ? snapshot_check_backup(mc, params, &err) : snapshot_check(mc, &err);
     if (rc == 0 && !disks.is_dump)
-        rc = machine_await_storage(mc->machine, &err);
+        rc = machine_check_storage(mc->machine, &err);
     if (rc == 0) {
         snapshot_writer_free(mc->snapshot);
         mc->snapshot = NULL;

@@ -290,7 +290,7 @@ static int serve_requests(struct machine *m, struct error *err)
     if (m->state == MACHINE_LEASE_LOST)
         return 0; // keeps the requests, because the lease may be reinstated
     struct vcpu *failed = atomic_exchange(&m->failed_vcpu, NULL);
-    const uint64_t request = atomic_exchange(&m->request, 0);
+    const uint64_t word = atomic_exchange(&m->request, 0), request = word & ~postponed;
     const enum machine_request kind = (enum machine_request)((request & 0xff) - 1);
     const int value = (int)(request >> 8);
     if ((!request && !failed) || m->state == MACHINE_STOPPED || m->state == MACHINE_CREATED ||
@@ -298,11 +298,13 @@ static int serve_requests(struct machine *m, struct error *err)
         return 0;
     // The vCPU that made the request has asked all to park, but may not be parked yet.
     vcpus_park(&m->vcpus);
-    if (kind == MACHINE_REQUEST_PANIC && m->state == MACHINE_RUNNING && !(request & postponed) &&
+    if (kind == MACHINE_REQUEST_PANIC && m->state == MACHINE_RUNNING && !(word & postponed) &&
         report_panic(m, (unsigned)value)) {
         machine_unpark_vcpus(m);
-    } else if (machine_await_storage(m, err)) {
-        atomic_store(&m->request, request ? request | postponed : 0);
+    } else if ((word & postponed && m->holds) || machine_await_storage(m, err)) {
+        if (word & postponed && m->holds) // a reset would clear the memory that is being dumped
+            error_set(err, EBUSY, "the guest is waiting to stop or reboot");
+        atomic_store(&m->request, word | postponed);
         atomic_store(&m->failed_vcpu, failed);
         return -EBUSY;
     } else if (request) {
@@ -315,8 +317,7 @@ static int serve_requests(struct machine *m, struct error *err)
 
 void machine_serve_guest_requests(struct machine *m)
 {
-    if (!m->vcpus_frozen) // a reset would clear the memory that is being dumped
-        serve_requests(m, NULL);
+    serve_requests(m, NULL);
 }
 
 static void machine_on_wake_up(uv_async_t *wake_up)
@@ -325,7 +326,7 @@ static void machine_on_wake_up(uv_async_t *wake_up)
     if (!m)
         return;
     machine_lease_check(m);
-    machine_serve_guest_requests(m);
+    serve_requests(m, NULL);
     machine_space_serve(m);
     machine_hotplug_serve(m);
     machine_guest_serve(m);
@@ -763,7 +764,7 @@ int machine_start(struct machine *m, struct error *err)
 
 int machine_pause(struct machine *m, struct error *err)
 {
-    if (serve_requests(m, err) || machine_await_storage(m, err))
+    if (machine_await_storage(m, err) || serve_requests(m, err))
         return error_prefix(err, "cannot pause");
     if (m->frozen) // the migration or snapshot may resume the machine soon
         return error_set(
@@ -798,7 +799,7 @@ void machine_resume_paused(struct machine *m)
 int machine_resume(struct machine *m, bool force, struct error *err)
 {
     if (serve_requests(m, err))
-        return error_prefix(err, "cannot resume a guest that has panicked or is rebooting");
+        return error_prefix(err, "cannot resume a guest that has stopped or is rebooting");
     if (m->state == MACHINE_LEASE_LOST)
         return error_set(err, EBUSY,
                          "cannot resume: the machine lost its lease and may be running on another "
@@ -841,7 +842,7 @@ int machine_resume(struct machine *m, bool force, struct error *err)
 
 int machine_reset(struct machine *m, struct error *err)
 {
-    if (serve_requests(m, err) || machine_await_storage(m, err))
+    if (machine_await_storage(m, err) || serve_requests(m, err))
         return error_prefix(err, "cannot reset");
     if (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED)
         return machine_refuse(m, "reset", err);

@@ -600,23 +600,30 @@ static uint64_t device_stalled_ns(const struct machine *m, const struct device *
     return m->state == MACHINE_RUNNING && since < now ? now - since : 0;
 }
 
+int machine_check_storage(struct machine *m, struct error *err)
+{
+    // A halt only waits a limited time for a disk that has a server.
+    for (struct device *d = m->devices; d; d = d->next)
+        if (device_stalled_ns(m, d) >= DISK_PATIENCE_NS && !find_connection(m, d))
+            return error_set(err, EBUSY,
+                             "the storage for %s isn't responding. Try again once it recovers",
+                             d->id);
+    return 0;
+}
+
 int machine_await_storage(struct machine *m, struct error *err)
 {
-    const uint64_t usual_ns =
-        100 * NSEC_PER_MSEC; // up to here, polling would only slow the halt down
     for (struct device *d = m->devices; d; d = d->next) {
         const uint64_t since = virtio_device_stalled_since(d);
-        // A halt only waits a limited time for a disk that has a server.
-        if (find_connection(m, d) || device_stalled_ns(m, d) < usual_ns)
+        struct retry retry = retry_begin(RETRY_FOREVER, 1);
+        // If a request is this recent, polling would only delay the halt.
+        if (device_stalled_ns(m, d) < 100 * NSEC_PER_MSEC || find_connection(m, d))
             continue;
-        struct retry retry = retry_begin(DISK_PATIENCE_NS / NSEC_PER_MSEC, 1);
-        while (virtio_device_stalled_since(d) == since)
-            if (device_stalled_ns(m, d) >= DISK_PATIENCE_NS || !retry_pause(&retry))
-                return error_set(err, EBUSY,
-                                 "the storage for %s isn't responding. Try again once it recovers",
-                                 d->id);
+        while (virtio_device_stalled_since(d) == since &&
+               device_stalled_ns(m, d) < DISK_PATIENCE_NS)
+            retry_pause(&retry);
     }
-    return 0;
+    return machine_check_storage(m, err);
 }
 
 void machine_describe_disk_problems(struct machine *m, char *text, size_t size)

@@ -70,9 +70,10 @@ void machine_add_connection(struct machine *machine, struct device *device, json
 // Returns the IDs of disks and shared folders whose servers have exited. For networks this is no
 // fault: a peer may come later.
 json_t *machine_list_lost(struct machine *machine);
-// Waits for each disk file that has stalled to make progress, and returns -EBUSY with a message
-// once one counts as hanging. Call it before a halt, which can't be abandoned and blocks the main
-// thread.
+// Returns -EBUSY with a message if a disk's file is hanging.
+int machine_check_storage(struct machine *machine, struct error *err);
+// The same, but first waits until each stalled file either makes progress or counts as hanging.
+// Call it before a halt, which can't be abandoned and blocks the main thread.
 int machine_await_storage(struct machine *machine, struct error *err);
 // Lists the disks that are failing or hanging, with the causes, in the `size` bytes of `text`.
 // Writes "" if there are none. Never waits for an I/O thread.

@@ -34,11 +34,17 @@ require "another one uses a second server" boot hangs --initrd "$work/initrd"
 rm "$work/initrd" # like a dump's temporary file, this must not make `ferry ps` access the disk
 require "so does a third" run crashes disks --disk "$work/hangs/crashes.raw,size=1M"
 await has_logged crashes "disks ready"
+require "and a fourth" run resets disks --disk "$work/hangs/resets.raw,size=1M" --on-panic reset
+await has_logged resets "disks ready"
 kill -KILL "$failing_server"
 kill -STOP "$server"
 guest_writes fails
-for name in hangs crashes; do guest_does $name "do=submit disk=disk0"; done
+for name in hangs crashes resets; do guest_does $name "do=submit disk=disk0"; done
+sleep 1 # a request only counts as stalled after a moment
 guest_does crashes do=panic
+guest_does resets do=panic
+ferry pause hangs >/dev/null 2>&1 &
+early_pause=$!
 check "ps reports failed writes with their cause" await ps_shows "^fails .*disk0 is failing: ."
 check "and a hanging write" await ps_shows "^hangs .*disk0 is hanging"
 check "but not slow storage" eval 'ps_shows "^slow .*running" && not ps_shows "^slow .*hanging"'
@@ -46,6 +52,7 @@ kill -KILL "$slow_server"
 ferry kill slow >/dev/null 2>&1
 says "info reports the hang too" 0 "*disk0 is hanging*" timeout 60 ferry info hangs
 says "and why reports the failure" 0 "*disk0 is failing*" ferry why fails
+check "a pause early in the outage has failed" not wait $early_pause
 says "a pause is rejected instead of blocking the machine" 1 "*storage for disk0 isn't responding*" timeout 60 ferry pause hangs
 says "so is a reset" 1 "*storage for disk0 isn't responding*" timeout 60 ferry reset hangs
 says "and a snapshot" 1 "*storage for disk0 isn't responding*" timeout 60 ferry snapshot hangs --file "$work/stuck"
@@ -53,11 +60,13 @@ guest_does hangs do=panic
 require "the guest panics" await eval 'ferry logs --vmm hangs | grep -q panicked'
 check "and can still be dumped" timeout 60 ferry dump hangs "$work/core"
 check "so can a guest that panicked as the outage began, with the default policy" timeout 60 ferry dump crashes "$work/early"
-says "a machine can't be resumed after such a panic" 1 "*panicked*" ferry resume hangs
+says "a machine can't be resumed after such a panic" 1 "*cannot resume a guest that has stopped*storage for disk0*" ferry resume hangs
 invariant "its vCPUs stay stopped" test "$(ferry logs hangs | grep -c " done")" = 1
 kill -CONT "$server"
 check "the machine is paused once its write completes" await is_state hangs paused
 check "and the one with the default policy stops" await is_state crashes ended
+boots() { [ "$(ferry logs resets | grep -c "disks ready")" = "$1" ]; }
+check "the postponed reset takes place" await boots 2
 check "the report clears when the storage responds" await not ps_shows hanging
 
 umount -l "$work/fails"
