@@ -25,14 +25,19 @@ static int write_all(struct snapshot_output *o, int fd, const uint8_t *bytes, si
     return r;
 }
 
+bool snapshot_output_is_cancelled(struct snapshot_output *o)
+{
+    // The pause can't afford a system call.
+    o->has_lost_client =
+        !o->held && o->client >= 0 && poll(&(struct pollfd){.fd = o->client}, 1, 0) > 0;
+    return o->has_lost_client || atomic_load(&o->cancelled);
+}
+
 int snapshot_output_write(struct snapshot_output *o, int fd, const void *bytes, size_t length,
                           uint64_t offset)
 {
     const struct record record = {offset, length, fd};
-    // The pause can't afford a system call.
-    o->has_lost_client =
-        !o->held && o->client >= 0 && poll(&(struct pollfd){.fd = o->client}, 1, 0) > 0;
-    if (o->has_lost_client || atomic_load(&o->cancelled))
+    if (snapshot_output_is_cancelled(o))
         return -ECANCELED;
     if (!o->held || length + sizeof(record) > HELD_LIMIT - o->length)
         return write_all(o, fd, bytes, length, offset);

@@ -18,6 +18,8 @@ struct snapshot_output {
     size_t length;  // of all records
 };
 
+// Whether `cancelled` is set or the client has gone. Only for the writer's thread.
+bool snapshot_output_is_cancelled(struct snapshot_output *output);
 // Writes all bytes. Returns 0 or -errno.
 int snapshot_output_write(struct snapshot_output *output, int fd, const void *bytes, size_t length,
                           uint64_t offset);

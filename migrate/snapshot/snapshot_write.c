@@ -307,7 +307,7 @@ static int decide(struct snapshot_writer *s, struct convergence_sample *sample, 
 static int snapshot_writer_write_back(struct snapshot_writer *s, struct error *err)
 {
     int rc = write_back_begin(s->write_back, err);
-    while (rc == 0 && !atomic_load(&s->output.cancelled))
+    while (rc == 0 && !snapshot_output_is_cancelled(&s->output))
         rc = write_back_wait(s->write_back, CANCEL_POLL_MS * NSEC_PER_MSEC, err);
     if (rc == 0)
         return error_set_errno(err, ECANCELED, "cannot write the snapshot");
@@ -361,7 +361,7 @@ static int snapshot_writer_ask_to_pause(struct snapshot_writer *s, struct error 
     struct pollfd answer = {.fd = s->pause_socket, .events = POLLIN};
     uint64_t limit = clock_monotonic_ns() + CONSENT_LIMIT;
     char byte = 0;
-    s->output.client = -1; // it closes the socket after its answer
+    s->output.client = -1; // the client closes the socket after it responds
     s->convergence = first_convergence;
     machine_throttle(s->machine, 0);
     loop_call(s->main, snapshot_limit_disks, s);
