@@ -769,7 +769,8 @@ static bool runtime_dir_find_death(const struct runtime_dir *dir, const char *na
         snprintf(out, RUNTIME_DEATH_SIZE, "died: %.*s", (int)strcspn(word, "\n"), word);
     else if (faccessat(fd, request, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
         snprintf(out, RUNTIME_DEATH_SIZE,
-                 "died: it was asked to stop, and probably had to be killed");
+                 "died after it was asked to stop, so ferry probably killed it. To rule out an OOM "
+                 "kill, run: dmesg");
     else
         snprintf(out, RUNTIME_DEATH_SIZE,
                  "died unexpectedly. It may have been killed, or the host may have crashed. To "

@@ -285,7 +285,7 @@ static void restart(const struct supervisor_task *task, enum supervisor_report e
     uint64_t restarts = ran_long ? 0 : supervisor_count_restarts();
     if (!restarts)
         supervisor_remember_size(task);
-    if (!wants_restart(task, end, restarts) || (!end && supervisor_was_killed(task)) ||
+    if (!wants_restart(task, end, restarts) || supervisor_was_killed(task) ||
         saved_migration_read(task->runtime_dir, task->config->name) != SAVED_AT_HOME)
         return;
     supervisor_announce_restart(task->runtime_dir, task->config->name, NULL);
