@@ -99,7 +99,7 @@ bool old_copies_make_space(struct agent_driver *driver, struct agent_slot *slot,
     // new disk isn't always known, so after a failure, a new machine gets all space.
     if (old_copies_is_arriving(driver, entry))
         json_object_update_new(machine, json_pack("{s:b, s:b}", "busy", false, "returns", true));
-    else
+    else if (!agent_starts_from_replica(entry, driver->host)) // a replica already has its space
         old_copies_add_disks(wanted, driver->local.facts, entry,
                              slot->machine.failures ? ALL_SPACE : 0);
     old_copies_start(driver, worker, request, wanted);

@@ -192,10 +192,8 @@ static bool survey_is_for(const struct survey *survey, const char *action)
 static int survey_collect(struct survey *survey, struct error *err)
 {
     const bool measures = survey_is_for(survey, "measure");
-    json_t *use, *pool, *wanted = json_object_get(survey->request, "wanted");
+    json_t *use, *pool;
     size_t i;
-    if (wanted && pool_reserves_are_free(json_object_get(survey->request, "pools"), wanted))
-        return 0;
     json_array_foreach (json_object_get(survey->request, "uses"), i, use) {
         if (measures && !json_field_flag(use, "local"))
             continue;
@@ -887,6 +885,9 @@ int cluster_inventory_ask(json_t *request, json_t **result, struct error *err)
                             .host = &host,
                             .files = files,
                             .problems = problems};
+    const json_t *wanted = json_object_get(request, "wanted");
+    if (wanted && pool_reserves_are_free(json_object_get(request, "pools"), wanted))
+        return survey_reclaim(&survey, result, err); // without a search, since storage may hang
     int r = survey_collect(&survey, err);
     for (size_t i = 0; i < sizeof(actions) / sizeof(actions[0]) && !r; i++) {
         if (!survey_is_for(&survey, actions[i].name))

@@ -40,6 +40,7 @@ struct replica_sender {
     json_t *state; // the replica's, as last seen (replica_files.h); NULL: it's incomplete
     uint64_t confirmed_ns, time_ms, failing_ns, opening_ns, paused_ns; // see replica_sender.h
     uint64_t reported_ns;
+    bool has_predecessor; // an earlier process has reported on this job
     struct error problem;
     char missing_base[NAME_MAX + 1];
     unsigned broken_copies; // whole-disk copies that failed since the last successful update
@@ -71,6 +72,14 @@ static void replica_sender_report(struct replica_sender *s)
                               MIN(99, s->source.read_bytes * 100 / (s->source.planned_bytes | 1)));
     replica_job_report(&s->job, report);
     s->reported_ns = clock_boottime_ns();
+}
+
+// Leaves a predecessor's report in place until this process has a result of its own.
+static void replica_sender_report_opening(struct replica_sender *s, uint64_t since_ns)
+{
+    s->opening_ns = since_ns;
+    if (s->reported_ns || !s->has_predecessor)
+        replica_sender_report(s);
 }
 
 // ---- the connection ----
@@ -522,7 +531,7 @@ static int replica_sender_update(struct replica_sender *s, struct error *err)
     s->opening_ns = 0;
     if (r)
         return r;
-    replica_sender_report(s);
+    replica_sender_report_opening(s, 0);
     // A guest that doesn't write has nothing to lose, even if the replica is unreachable.
     const int reached = replica_sender_begin(s, err);
     if (reached && !s->state)
@@ -550,8 +559,7 @@ static int replica_sender_update(struct replica_sender *s, struct error *err)
 static bool replica_sender_try_update(struct replica_sender *s)
 {
     struct error err = {0};
-    s->opening_ns = clock_boottime_ns(); // if the storage hangs, this is the last report
-    replica_sender_report(s);
+    replica_sender_report_opening(s, clock_boottime_ns()); // the last report if storage hangs
     s->source = (struct backup_source){0};
     s->missing = 0;
     const bool has_failed = replica_sender_update(s, &err) != 0;
@@ -586,6 +594,9 @@ int replica_sender_run(json_t *request, struct error *err)
         !replica_job_claim(job, false) ||
         uuid_parse(json_field_text(job->request, "machine"), &machine))
         return 0;
+    json_auto_t *earlier = replica_job_read_report(json_field_text(request, "runtime_dir"),
+                                                   json_field_text(request, "job"), "");
+    sender.has_predecessor = earlier;
     // This host may have kept the replica until it became the holder.
     replica_files_remove(json_field_text(job->request, "directory"),
                          json_object_get(job->request, "pools"), &machine, NULL,
