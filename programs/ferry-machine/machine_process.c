@@ -99,7 +99,8 @@ static void process_check_client(uv_timer_t *timer)
 static void process_give_up_reader(uv_timer_t *timer)
 {
     struct process *p = timer->data;
-    foreground_drop_output(p->foreground);
+    if (p->foreground) // the loop also runs during the cleanup
+        foreground_drop_output(p->foreground);
 }
 
 static void process_limit_reader(void *opaque)

@@ -36,10 +36,14 @@ require "so does a third" run crashes disks --disk "$work/hangs/crashes.raw,size
 await has_logged crashes "disks ready"
 require "and a fourth" run resets disks --disk "$work/hangs/resets.raw,size=1M" --on-panic reset
 await has_logged resets "disks ready"
+ferry run --name timed --kernel "$GUEST" --append test=disks --memory 32M --disk "$work/hangs/timed.raw,size=1M" --timeout 8s \
+    </dev/null >"$work/timed.log" 2>&1 &
+timed=$!
+await grep "disks ready" "$work/timed.log"
 kill -KILL "$failing_server"
 kill -STOP "$server"
 guest_writes fails
-for name in hangs crashes resets; do guest_does $name "do=submit disk=disk0"; done
+for name in hangs crashes resets timed; do guest_does $name "do=submit disk=disk0"; done
 sleep 1 # a request only counts as stalled after a moment
 guest_does crashes do=panic
 guest_does resets do=panic
@@ -67,6 +71,8 @@ check "the machine is paused once its write completes" await is_state hangs paus
 check "and the one with the default policy stops" await is_state crashes ended
 boots() { [ "$(ferry logs resets | grep -c "disks ready")" = "$1" ]; }
 check "the postponed reset takes place" await boots 2
+wait $timed
+check "a run that timed out during the outage exits with its usual status" test $? = 124
 check "the report clears when the storage responds" await not ps_shows hanging
 
 umount -l "$work/fails"
