@@ -104,6 +104,17 @@ static int supervisor_start_again(const struct supervisor_task *task)
 
 // ---- restarts ----
 
+// Whether ferry had to send the machine SIGKILL, or has stopped it for the host's shutdown.
+static bool supervisor_has_stop_request(const struct supervisor_task *task)
+{
+    struct runtime_dir dir;
+    if (runtime_dir_open(&dir, task->runtime_dir, NULL) != 0)
+        return false;
+    const bool has_request = runtime_dir_has_stop_request(&dir, task->config->name);
+    runtime_dir_close(&dir);
+    return has_request;
+}
+
 // Goes by the saved policy, which `ferry set` may have changed since the machine's start.
 // `restarts` is the number of restarts in a row so far.
 static bool wants_restart(const struct supervisor_task *task, enum supervisor_report end,
@@ -112,7 +123,7 @@ static bool wants_restart(const struct supervisor_task *task, enum supervisor_re
     auto_config struct machine_config saved = {0};
     const struct machine_config *config =
         saved_machine_read_same(task->runtime_dir, task->config, &saved) ? &saved : task->config;
-    return restart_policy_follows_end(config->restart) &&
+    return restart_policy_follows_end(config->restart) && !supervisor_has_stop_request(task) &&
            (config->restart != RESTART_ON_FAILURE || end != SUPERVISOR_POWERED_OFF) &&
            (!config->restart_limit || restarts < config->restart_limit);
 }
@@ -268,24 +279,13 @@ static void supervisor_remember_size(const struct supervisor_task *task)
     setenv(PREVIOUS_SIZE, text, 1);
 }
 
-// Whether `ferry kill` or `ferry stop` had to send SIGKILL.
-static bool supervisor_was_killed(const struct supervisor_task *task)
-{
-    struct runtime_dir dir;
-    if (runtime_dir_open(&dir, task->runtime_dir, NULL) != 0)
-        return false;
-    const bool was_killed = runtime_dir_has_stop_request(&dir, task->config->name);
-    runtime_dir_close(&dir);
-    return was_killed;
-}
-
 static void restart(const struct supervisor_task *task, enum supervisor_report end, bool ran_long)
 {
     char text[16];
     uint64_t restarts = ran_long ? 0 : supervisor_count_restarts();
     if (!restarts)
         supervisor_remember_size(task);
-    if (!wants_restart(task, end, restarts) || supervisor_was_killed(task) ||
+    if (!wants_restart(task, end, restarts) ||
         saved_migration_read(task->runtime_dir, task->config->name) != SAVED_AT_HOME)
         return;
     supervisor_announce_restart(task->runtime_dir, task->config->name, NULL);

@@ -298,7 +298,7 @@ static int stop_until_boot(const struct runtime_dir *dir, const char *name,
     const uint64_t timeout_ns = stop_would_lose_disks(dir, name) ? 0 : stop_timeout(&o->vm);
     struct error err = {0};
     // A paused guest has unwritten data, too. A machine that a migration holds refuses to resume.
-    if (timeout_ns)
+    if (timeout_ns && !stop_is_paused_for(dir, name, "guest_panicked"))
         machine_client_call(dir, name, "resume", NULL, NULL);
     int r = stop_machine(dir, runtime_dir, name, timeout_ns, &how, &err);
     // A guest that is arriving, in doubt or migrating offline can't shut down here.
@@ -306,6 +306,8 @@ static int stop_until_boot(const struct runtime_dir *dir, const char *name,
         err = (struct error){0};
         r = kill_machine(dir, name, &err);
     }
+    if (!r) // prevents a restart until the next boot, even if the guest crashed on the way down
+        runtime_dir_note_stop_request(dir, name);
     saved_machine_forget_stop(runtime_dir, name);
     if (r && r != -ESRCH) // -ESRCH: it has stopped meanwhile
         return command_fail(&command_stop, &err);

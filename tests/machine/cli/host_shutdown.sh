@@ -8,6 +8,7 @@ has_logged() { ferry logs "$1" | grep -q "$2"; }
 # Helpers name their machine, and other people's programs are their descendants.
 family() { for member; do echo "$member"; family $(pgrep -P "$member"); done; }
 helpers_of() { family $(pgrep -f -- "--helper-of $1\$"); }
+supervisors() { for process in $(pgrep -x ferry-keeper); do grep -qs "$work" "/proc/$process/environ" && echo "$process"; done; }
 is_alive() { grep -qs '^State:.[^Z]' "/proc/$1/status"; }
 all_alive() { for process; do is_alive "$process" || return; done; }
 none_alive() { for process; do ! is_alive "$process" || return; done; }
@@ -33,7 +34,7 @@ check "they end with the machine" await none_alive $helpers
 
 require "a machine with a restart policy" run always power --restart always
 check "waits for its power button" await has_logged always "power ready"
-supervisor=$(for process in $(pgrep -x ferry-keeper); do grep -qs "$work" "/proc/$process/environ" && echo "$process"; done)
+supervisor=$(supervisors)
 ferry pause always >/dev/null
 kill -TERM $supervisor "$(pid_of always)"
 check "SIGTERM ends its supervisor" await none_alive $supervisor
@@ -51,11 +52,21 @@ ferry rm deaf early >/dev/null
 
 run_stuck() { (export PATH="$DEFECTS:$PATH" FERRY_FAILURE_POINT=machine-stopped:stop && run stuck idle --restart always); }
 require "a machine with a restart policy hangs when it's killed" run_stuck
-supervisor=$(for process in $(pgrep -x ferry-keeper); do grep -qs "$work" "/proc/$process/environ" && echo "$process"; done)
+supervisor=$(supervisors)
 says "the host's shutdown sends it SIGKILL" 0 "*wasn't responding*" ferry stop --at-shutdown --timeout 0
 check "and it isn't restarted" eval 'await none_alive $supervisor && not is_state stuck running'
 says "nor blamed on the OOM killer" 0 "*asked to stop*" ferry ps -a --format json
 ferry rm --force --yes stuck >/dev/null
+
+require "a guest with a restart policy is waiting for commands" run crashing disks --restart always
+await has_logged crashing "disks ready"
+supervisor=$(supervisors)
+ferry stop --at-shutdown >/dev/null &
+await test -e "$FERRY_RUNTIME_DIR/crashing/restart" # the command is holding the supervisor back
+echo do=panic | socat - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/crashing/console.sock" >/dev/null
+check "it panics during the host's shutdown" wait $!
+check "and isn't restarted either" eval 'await none_alive $supervisor && not is_state crashing running'
+ferry rm --force --yes crashing >/dev/null
 
 # ---- a lost login ----
 require "a guest that is slow to shut down" run remote "power presses=2"
