@@ -240,7 +240,8 @@ static int snapshot_disks_copy(struct snapshot_disks *d, struct snapshot_output 
         if (r == 0 && !is_hole && !bytes_are_zero(d->buffer, length))
             r = snapshot_disks_store(d, output, file, length, offset);
         else if (r == 0)
-            r = file_range_zero(file->fd, length, offset);
+            r = snapshot_output_is_cancelled(output) ? -ECANCELED
+                                                     : file_range_zero(file->fd, length, offset);
         if (file->map_fd >= 0)
             block_map_mark(&file->map, offset, length);
         offset += length;
