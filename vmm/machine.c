@@ -282,8 +282,8 @@ static void machine_serve_request(struct machine *m, enum machine_request reques
 }
 
 // Serves what vCPU threads requested since the last call. Runs on the main thread, also before each
-// change of state: a parked vCPU must not continue past its own request. While a disk hangs, this
-// keeps the request and returns -EBUSY, so that the machine can still be dumped. `err` may be NULL.
+// change of state: a parked vCPU must not continue past its own request. While a disk hangs or a
+// dump is being taken, this keeps the request and returns -EBUSY. `err` may be NULL.
 static int serve_requests(struct machine *m, struct error *err)
 {
     const uint64_t postponed = UINT64_C(1) << 40; // above the request's value
@@ -301,9 +301,9 @@ static int serve_requests(struct machine *m, struct error *err)
     if (kind == MACHINE_REQUEST_PANIC && m->state == MACHINE_RUNNING && !(word & postponed) &&
         report_panic(m, (unsigned)value)) {
         machine_unpark_vcpus(m);
-    } else if ((word & postponed && m->holds) || machine_await_storage(m, err)) {
-        if (word & postponed && m->holds) // a reset would clear the memory that is being dumped
-            error_set(err, EBUSY, "the guest is waiting to stop or reboot");
+    } else if (m->is_dumping || machine_await_storage(m, err)) {
+        if (m->is_dumping) // a reset would clear the memory
+            error_set(err, EBUSY, "a dump is in progress. Try again when it finishes");
         atomic_store(&m->request, word | postponed);
         atomic_store(&m->failed_vcpu, failed);
         return -EBUSY;

@@ -626,6 +626,13 @@ int machine_await_storage(struct machine *m, struct error *err)
     return machine_check_storage(m, err);
 }
 
+void machine_set_dumping(struct machine *m, bool is_dumping)
+{
+    if (m->is_dumping && !is_dumping)
+        machine_wake(m);
+    m->is_dumping = is_dumping;
+}
+
 void machine_describe_disk_problems(struct machine *m, char *text, size_t size)
 {
     text[0] = 0;

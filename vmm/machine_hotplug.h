@@ -75,6 +75,8 @@ int machine_check_storage(struct machine *machine, struct error *err);
 // The same, but first waits until each stalled file either makes progress or counts as hanging.
 // Call it before a halt, which can't be abandoned and blocks the main thread.
 int machine_await_storage(struct machine *machine, struct error *err);
+// While this is set, a guest that panics, reboots or powers off only stops its vCPUs.
+void machine_set_dumping(struct machine *machine, bool is_dumping);
 // Lists the disks that are failing or hanging, with the causes, in the `size` bytes of `text`.
 // Writes "" if there are none. Never waits for an I/O thread.
 void machine_describe_disk_problems(struct machine *machine, char *text, size_t size);

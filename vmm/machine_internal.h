@@ -140,6 +140,7 @@ struct machine {
     bool frozen;                 // halted by a migration or snapshot, which alone may resume it
     bool frozen_running;         // it was running before the freeze
     bool vcpus_frozen;           // by machine_freeze_vcpus()
+    bool is_dumping;             // see machine_set_dumping()
     uint64_t brief_until_ns;     // see machine_expect_brief_freeze()
     uint64_t halted_since;       // CLOCK_BOOTTIME of the last halt; 0 for none
     bool guest_needs_time;       // ferry-guest is to set the guest's clock

@@ -18,6 +18,7 @@
 #include "migrate/snapshot/snapshot.h"
 #include "migrate/snapshot/snapshot_format.h"
 #include "migrate/write_back.h"
+#include "vmm/machine_hotplug.h"
 #include "vmm/machine_migration.h"
 #include "vmm/machine_state.h"
 #include "vmm/used_pages.h"
@@ -159,6 +160,7 @@ static void snapshot_writer_release_on_main(void *opaque)
     struct snapshot_writer *s = opaque;
     snapshot_writer_close_files(s);
     machine_hold(s->machine, false);
+    machine_set_dumping(s->machine, false);
 }
 
 // ---- the file ----
@@ -501,6 +503,7 @@ static int snapshot_writer_start(struct snapshot_writer *s, struct error *err)
     machine_hold(s->machine, true);
     rc = -pthread_create(&s->thread, NULL, snapshot_writer_main, s);
     s->thread_started = rc == 0;
+    machine_set_dumping(s->machine, s->thread_started && s->disks.is_dump);
     if (rc < 0)
         machine_hold(s->machine, false);
     return rc < 0 ? error_set_errno(err, -rc, "cannot start the snapshot thread") : 0;
