@@ -40,7 +40,7 @@ struct replica_sender {
     json_t *state; // the replica's, as last seen (replica_files.h); NULL: it's incomplete
     uint64_t confirmed_ns, time_ms, failing_ns, opening_ns, paused_ns; // see replica_sender.h
     uint64_t reported_ns;
-    bool has_predecessor; // an earlier process has reported on this job
+    json_t *earlier_report; // of a previous process with this job, or NULL
     struct error problem;
     char missing_base[NAME_MAX + 1];
     unsigned broken_copies; // whole-disk copies that failed since the last successful update
@@ -74,12 +74,16 @@ static void replica_sender_report(struct replica_sender *s)
     s->reported_ns = clock_boottime_ns();
 }
 
-// Leaves a predecessor's report in place until this process has a result of its own.
+// Repeats a predecessor's report until this process has a result of its own.
 static void replica_sender_report_opening(struct replica_sender *s, uint64_t since_ns)
 {
     s->opening_ns = since_ns;
-    if (s->reported_ns || !s->has_predecessor)
+    if (s->reported_ns || !s->earlier_report) {
         replica_sender_report(s);
+        return;
+    }
+    json_field_set_number(s->earlier_report, "opening_ns", since_ns);
+    replica_job_report(&s->job, json_incref(s->earlier_report));
 }
 
 // ---- the connection ----
@@ -594,9 +598,8 @@ int replica_sender_run(json_t *request, struct error *err)
         !replica_job_claim(job, false) ||
         uuid_parse(json_field_text(job->request, "machine"), &machine))
         return 0;
-    json_auto_t *earlier = replica_job_read_report(json_field_text(request, "runtime_dir"),
-                                                   json_field_text(request, "job"), "");
-    sender.has_predecessor = earlier;
+    sender.earlier_report = replica_job_read_report(json_field_text(request, "runtime_dir"),
+                                                    json_field_text(request, "job"), "");
     // This host may have kept the replica until it became the holder.
     replica_files_remove(json_field_text(job->request, "directory"),
                          json_object_get(job->request, "pools"), &machine, NULL,
