@@ -134,8 +134,8 @@ void runtime_dir_note_start_error(const struct runtime_dir *dir, const char *nam
 // Reads that note into `out`, which has `size` bytes. Returns false if there is none.
 bool runtime_dir_read_start_error(const struct runtime_dir *dir, const char *name, char *out,
                                   size_t size);
-// Notes that the cluster is about to press the machine's power button, or that ferry is killing it
-// with a signal or has stopped it for the host's shutdown. The note lasts until the next start.
+// Notes that the cluster is about to press the machine's power button, or that ferry is sending it
+// SIGKILL or has stopped it for the host's shutdown. The note lasts until the next start.
 void runtime_dir_note_stop_request(const struct runtime_dir *dir, const char *name);
 bool runtime_dir_has_stop_request(const struct runtime_dir *dir, const char *name);
 // Whether the machine stopped within five minutes of such a note.

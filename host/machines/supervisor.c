@@ -294,8 +294,10 @@ static void restart(const struct supervisor_task *task, enum supervisor_report e
         uint64_t pause = restarts < 10 ? (uint64_t)FIRST_PAUSE_MS << restarts : LONGEST_PAUSE_MS;
         wait_ms(pause < LONGEST_PAUSE_MS ? pause : LONGEST_PAUSE_MS);
         __attribute__((unused)) auto_close int lock = supervisor_lock_start(task);
-        if (!wants_restart(task, end, restarts) ||
-            !supervisor_may_restart(task->runtime_dir, task->config->name))
+        // The order matters: `ferry stop --at-shutdown` notes its request before it forgets the
+        // stop.
+        if (!supervisor_may_restart(task->runtime_dir, task->config->name) ||
+            !wants_restart(task, end, restarts))
             return;
         snprintf(text, sizeof(text), "%u", (unsigned)restarts + 1);
         setenv(SUPERVISOR_RESTARTS, text, 1);

@@ -306,7 +306,8 @@ static int stop_until_boot(const struct runtime_dir *dir, const char *name,
         err = (struct error){0};
         r = kill_machine(dir, name, &err);
     }
-    if (!r) // prevents a restart until the next boot, even if the guest crashed on the way down
+    // This prevents a restart until the next boot, even if the guest crashed on the way down.
+    if (!r && saved_machine_exists(runtime_dir, name))
         runtime_dir_note_stop_request(dir, name);
     saved_machine_forget_stop(runtime_dir, name);
     if (r && r != -ESRCH) // -ESRCH: it has stopped meanwhile

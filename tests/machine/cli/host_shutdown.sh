@@ -55,7 +55,7 @@ require "a machine with a restart policy hangs when it's killed" run_stuck
 supervisor=$(supervisors)
 says "the host's shutdown sends it SIGKILL" 0 "*wasn't responding*" ferry stop --at-shutdown --timeout 0
 check "and it isn't restarted" eval 'await none_alive $supervisor && not is_state stuck running'
-says "nor blamed on the OOM killer" 0 "*asked to stop*" ferry ps -a --format json
+says "and its status mentions the stop" 0 "*asked to stop*" ferry ps -a --format json
 ferry rm --force --yes stuck >/dev/null
 
 require "a guest with a restart policy is waiting for commands" run crashing disks --restart always
