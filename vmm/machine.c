@@ -293,6 +293,7 @@ static int serve_requests(struct machine *m, struct error *err)
     const uint64_t word = atomic_exchange(&m->request, 0), request = word & ~postponed;
     const enum machine_request kind = (enum machine_request)((request & 0xff) - 1);
     const int value = (int)(request >> 8);
+    const bool awaits_dump = m->is_dumping && kind != MACHINE_REQUEST_POWER_OFF;
     if ((!request && !failed) || m->state == MACHINE_STOPPED || m->state == MACHINE_CREATED ||
         m->guest_has_stopped)
         return 0;
@@ -301,8 +302,8 @@ static int serve_requests(struct machine *m, struct error *err)
     if (kind == MACHINE_REQUEST_PANIC && m->state == MACHINE_RUNNING && !(word & postponed) &&
         report_panic(m, (unsigned)value)) {
         machine_unpark_vcpus(m);
-    } else if (m->is_dumping || machine_await_storage(m, err)) {
-        if (m->is_dumping) // a reset would clear the memory
+    } else if (awaits_dump || machine_await_storage(m, err)) {
+        if (awaits_dump) // a reset would clear the memory
             error_set(err, EBUSY, "a dump is in progress. Try again when it finishes");
         atomic_store(&m->request, word | postponed);
         atomic_store(&m->failed_vcpu, failed);
@@ -598,7 +599,7 @@ int machine_freeze(struct machine *m, bool *was_running, struct error *err)
 {
     if (serve_requests(m, err) || (m->space && machine_resume(m, false, err) < 0))
         return -err->code;
-    if (machine_park_and_serve(m, err) || machine_await_storage(m, err)) {
+    if (machine_park_and_serve(m, err) || machine_check_storage(m, err)) {
         machine_unpark_vcpus(m);
         return -EBUSY;
     }

@@ -600,15 +600,20 @@ static uint64_t device_stalled_ns(const struct machine *m, const struct device *
     return m->state == MACHINE_RUNNING && since < now ? now - since : 0;
 }
 
-int machine_check_storage(struct machine *m, struct error *err)
+static int machine_refuse_stall(struct machine *m, uint64_t patience_ns, struct error *err)
 {
     // A halt only waits a limited time for a disk that has a server.
     for (struct device *d = m->devices; d; d = d->next)
-        if (device_stalled_ns(m, d) >= DISK_PATIENCE_NS && !find_connection(m, d))
+        if (device_stalled_ns(m, d) >= patience_ns && !find_connection(m, d))
             return error_set(err, EBUSY,
                              "the storage for %s isn't responding. Try again once it recovers",
                              d->id);
     return 0;
+}
+
+int machine_check_storage(struct machine *m, struct error *err)
+{
+    return machine_refuse_stall(m, 3 * DISK_PATIENCE_NS, err);
 }
 
 int machine_await_storage(struct machine *m, struct error *err)
@@ -623,7 +628,7 @@ int machine_await_storage(struct machine *m, struct error *err)
                device_stalled_ns(m, d) < DISK_PATIENCE_NS)
             retry_pause(&retry);
     }
-    return machine_check_storage(m, err);
+    return machine_refuse_stall(m, DISK_PATIENCE_NS, err);
 }
 
 void machine_set_dumping(struct machine *m, bool is_dumping)

@@ -70,12 +70,13 @@ void machine_add_connection(struct machine *machine, struct device *device, json
 // Returns the IDs of disks and shared folders whose servers have exited. For networks this is no
 // fault: a peer may come later.
 json_t *machine_list_lost(struct machine *machine);
-// Returns -EBUSY with a message if a disk's file is hanging.
+// Returns -EBUSY with a message if a disk's file has made no progress for 30 s. This is for
+// snapshots and migrations, which shouldn't fail because of one long flush.
 int machine_check_storage(struct machine *machine, struct error *err);
-// The same, but first waits until each stalled file either makes progress or counts as hanging.
-// Call it before a halt, which can't be abandoned and blocks the main thread.
+// Waits for each stalled file to make progress, and returns -EBUSY with a message once one counts
+// as hanging. Call it before a halt, which can't be abandoned and blocks the main thread.
 int machine_await_storage(struct machine *machine, struct error *err);
-// While this is set, a guest that panics, reboots or powers off only stops its vCPUs.
+// While this is set, a guest that panics or reboots only stops its vCPUs.
 void machine_set_dumping(struct machine *machine, bool is_dumping);
 // Lists the disks that are failing or hanging, with the causes, in the `size` bytes of `text`.
 // Writes "" if there are none. Never waits for an I/O thread.

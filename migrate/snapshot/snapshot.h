@@ -46,8 +46,8 @@ struct snapshot_listener {
 // the files of `disks`, which is ready for snapshot_disks_begin(). `pause_socket` is a stream
 // socket, or -1: it gets a byte when most is copied, and the pause waits for a byte from it. So a
 // client can freeze the guest's file systems for only that moment. A dump doesn't wait. Closing
-// the socket cancels a dump, or a snapshot that has no response yet. Takes over all descriptors,
-// also on failure.
+// the socket cancels a dump, or a snapshot whose client hasn't responded. Takes over all
+// descriptors, also on failure.
 int snapshot_start(struct snapshot_writer **writer, struct machine *machine, uv_loop_t *loop,
                    int fd, int pause_socket, const struct snapshot_disks *disks,
                    const struct snapshot_listener *listener, struct error *err);

@@ -59,6 +59,7 @@ says "and why reports the failure" 0 "*disk0 is failing*" ferry why fails
 check "a pause early in the outage has failed" not wait $early_pause
 says "a pause is rejected instead of blocking the machine" 1 "*storage for disk0 isn't responding*" timeout 60 ferry pause hangs
 says "so is a reset" 1 "*storage for disk0 isn't responding*" timeout 60 ferry reset hangs
+sleep 21 # a snapshot is more patient, because it may only be waiting for a long flush
 says "and a snapshot" 1 "*storage for disk0 isn't responding*" timeout 60 ferry snapshot hangs --file "$work/stuck"
 guest_does hangs do=panic
 require "the guest panics" await eval 'ferry logs --vmm hangs | grep -q panicked'
