@@ -32,6 +32,14 @@ says "--force must apply to one thing" 2 "*ambiguous*" on 3 set db --replica off
 restart_without nothing
 require "it starts again" eval 'await quiet on 3 start db && await replica_is db current h2'
 
+# ---- a replica's host that can't see a shared ISO ----
+head -c 1M /dev/zero >"$work/exported/cd.iso"
+require "a stopped machine has an ISO on the file server" eval 'create_writer cd "" --replica h2 --disk nas:cd.iso,ro &&
+    quiet on 3 stop cd && await replica_is cd exact h2'
+rm "$work/nas/cd.iso"
+says "without it, the machine doesn't move to its replica" 1 "*disk2*pool is missing*" on 3 start cd --from-replica --yes
+quiet on 3 vm rm cd --yes --wait
+
 # ---- a file server that hangs ----
 require "another machine doesn't use that server" eval 'create_writer mail "" --replica h2 && await replica_is mail current h2'
 kill -STOP "$server"

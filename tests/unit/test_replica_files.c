@@ -66,7 +66,7 @@ static void set_up(void)
     scene_put("@", SCENE_GONE);
     uuid_parse(WEB, &web);
     job =
-        scene_parse("{'description': {'uuid': '" WEB "', 'kernel': '~/kernel', 'disks': "
+        scene_parse("{'description': {'uuid': '" WEB "', 'kernel': '/dev/null', 'disks': "
                     "[{'path': '~/" FIRST "'}, {'path': '@'}]}, 'directory': '~/" DIRECTORY "', "
                     "'expected': {'machine': '" WEB "', 'replica': true, 'record': {'epoch': 8}}, "
                     "'pools': [{'name': 'ssd', 'path': '~/pool', 'shared': false}]}");

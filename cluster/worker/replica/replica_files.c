@@ -735,10 +735,11 @@ static uint64_t replica_files_find_time(const json_t *job, const json_t *state)
 
 // ---- failover ----
 
-// Whether `path` is a read-only file that hasn't been replicated yet.
-static bool replica_files_is_missing(const json_t *job, const char *path)
+// Whether a read-only file is missing on this host, because it hasn't been replicated yet or its
+// shared pool is unavailable.
+static bool replica_files_is_missing(const char *path)
 {
-    return json_list_has(json_object_get(job, "files"), path) && access(path, F_OK) != 0;
+    return path[0] == '/' && access(path, F_OK) != 0;
 }
 
 // Whether a start would find the disk with this index, or be able to create it.
@@ -748,7 +749,7 @@ static bool replica_files_have_disk(const json_t *state, const struct disk_confi
     if (json_field_number(job, "copied") >> index & 1)
         return json_list_find(json_object_get(state, "images"), "path", disk->path);
     if (disk->read_only)
-        return !replica_files_is_missing(job, disk->path);
+        return !replica_files_is_missing(disk->path);
     // A pending overlay may already exist on the holder, and this host may not have its base.
     const bool must_exist =
         json_field_number(job, "new_disks") >> index & 1 && (!disk->size || disk->base);
@@ -767,17 +768,16 @@ static int replica_files_check_complete(const json_t *state, const struct machin
             "machine and run `ferry start --from-replica`");
     const char *const boot_files[] = {config->kernel, config->initrd};
     for (unsigned i = 0; i < 2; i++)
-        if (boot_files[i] && replica_files_is_missing(job, boot_files[i]))
-            return error_set(
-                err, ENOENT,
-                "the replica doesn't include '%s' yet. Copy it to the replica's host, or choose "
-                "another file with `ferry set`",
-                basename(boot_files[i]));
+        if (boot_files[i] && replica_files_is_missing(boot_files[i]))
+            return error_set(err, ENOENT,
+                             "the replica doesn't include '%s' yet, or its pool is missing. Copy "
+                             "it to the replica's host, or choose another file with `ferry set`",
+                             basename(boot_files[i]));
     for (unsigned i = 0; i < config->disk_count; i++) {
         if (!replica_files_have_disk(state, &config->disks[i], i, job))
             return error_set(err, ENOENT,
-                             "the replica doesn't include disk%u yet. To start without that disk, "
-                             "remove it with `ferry set`",
+                             "the replica doesn't include disk%u yet, or its pool is missing. To "
+                             "start without that disk, remove it with `ferry set`",
                              config->disks[i].number);
         // An adopted overlay depends on its map and base until the first update.
         struct error why = {0};
