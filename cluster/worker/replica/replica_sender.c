@@ -610,7 +610,9 @@ int replica_sender_run(json_t *request, struct error *err)
         const uint64_t began_ns = clock_boottime_ns();
         const bool has_succeeded = is_done || replica_sender_try_update(&sender);
         is_done = has_succeeded && !json_object_get(job->request, "lease");
-        retry_ns = has_succeeded ? 0 : MIN(2 * retry_ns + 100 * NSEC_PER_MSEC, interval_ns);
+        // A copy that keeps failing partway would otherwise wear out the replica's drive.
+        const uint64_t longest_ns = sender.broken_copies > 2 ? 60 * NSEC_PER_SEC : interval_ns;
+        retry_ns = has_succeeded ? 0 : MIN(2 * retry_ns + 100 * NSEC_PER_MSEC, longest_ns);
         const uint64_t next_ns =
             has_succeeded ? began_ns + interval_ns : clock_boottime_ns() + retry_ns;
         clock_sleep_ns(next_ns - MIN(next_ns, clock_boottime_ns()));
