@@ -294,8 +294,8 @@ static void restart(const struct supervisor_task *task, enum supervisor_report e
         uint64_t pause = restarts < 10 ? (uint64_t)FIRST_PAUSE_MS << restarts : LONGEST_PAUSE_MS;
         wait_ms(pause < LONGEST_PAUSE_MS ? pause : LONGEST_PAUSE_MS);
         __attribute__((unused)) auto_close int lock = supervisor_lock_start(task);
-        // The order matters: `ferry stop --at-shutdown` notes its request before it forgets the
-        // stop.
+        // The order matters: `ferry stop --at-shutdown` notes its request before it clears the
+        // saved stop.
         if (!supervisor_may_restart(task->runtime_dir, task->config->name) ||
             !wants_restart(task, end, restarts))
             return;
